@@ -186,6 +186,14 @@ class Task(BaseModel):
     node_id: int | None
 
 
+class Waiting(BaseModel):
+    """Jobs of a share group that wait because nobody reads them, or because a limit is reached. docs/guides/queues.md lists the reasons."""
+
+    topic: str
+    reason: str
+    records: int
+
+
 class GroupSummary(BaseModel):
     """`status`: ok, warning, rewound, stalled or stopped. `lag`: unread records. `lag_ms`: age of the oldest one."""
 
@@ -194,6 +202,7 @@ class GroupSummary(BaseModel):
     status: str
     lag: int
     lag_ms: int
+    waiting: list[Waiting] = []
 
 
 class Jobs(BaseModel):

@@ -1,9 +1,11 @@
-"""DescribeShareGroupOffsets (key 90), versions 0-1: the first unfinished offset of share groups in each partition; -1 if it is unread.
+"""DescribeShareGroupOffsets (key 90), versions 0-1: the first unfinished offset of share groups in each partition; -1 if it is not known yet.
 
 v1 lag (KIP-1226). Sent to the coordinator, which asks the leaders of the partitions.
 """
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.network.request import Request
@@ -14,6 +16,7 @@ from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.shares.jobs import Position
+from broker.shares.unread import topics_by_named_group, topics_of, with_unread
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse
 from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequestGroup as AskedGroup
@@ -23,40 +26,50 @@ from chronik._kafka.protocol._generated.describe_share_group_offsets import Desc
 from chronik._kafka.security.acls import Operation, Resource
 
 
+class _Question(NamedTuple):
+    """`group`: None before its first member."""
+
+    group_id: str
+    group: ShareGroup | None
+    include_due: bool
+
+
 async def handle(services: Services, request: Request, body: DescribeShareGroupOffsetsRequest) -> DescribeShareGroupOffsetsResponse:
     response, rights = DescribeShareGroupOffsetsResponse(), services.authorizer.rights(request.connection)
     for asked in body.groups:
         result = GroupResult(group_id=asked.group_id)
         try:
-            result.topics = [await _topic(services, rights, asked.group_id, *wanted) for wanted in _wanted(services, rights, asked)]
+            found = coordinator(services, asked.group_id).managed.groups.get(asked.group_id)
+            question = _Question(asked.group_id, found if isinstance(found, ShareGroup) else None, body.include_due)
+            result.topics = [await _topic(services, rights, question, *wanted) for wanted in _wanted(services, rights, asked, question.group)]
         except KafkaError as error:
             result.error_code, result.error_message = error.code, error.message or None
         response.groups.append(result)
     return response
 
 
-def _wanted(services: Services, rights: Rights | None, asked: AskedGroup) -> list[tuple[str, list[int]]]:
-    group = coordinator(services, asked.group_id).managed.groups.get(asked.group_id)
+def _wanted(services: Services, rights: Rights | None, asked: AskedGroup, group: ShareGroup | None) -> list[tuple[str, list[int]]]:
     if asked.topics is not None:
         services.check_partitions(sum(len(topic.partitions) + 1 for topic in asked.topics))
         return [(topic.topic_name, topic.partitions) for topic in asked.topics]
-    topics = group.existing_topics() if isinstance(group, ShareGroup) else []
+    topics = topics_of(group, topics_by_named_group(services.broker.shares.context.image()).get(asked.group_id, ()))
     visible = [topic for topic in topics if rights is None or rights.may(Operation.DESCRIBE, Resource.TOPIC, topic.name)]
     return [(topic.name, list(range(len(topic.partitions)))) for topic in visible]
 
 
-async def _topic(services: Services, rights: Rights | None, group_id: str, name: str, indexes: list[int]) -> TopicResult:
+async def _topic(services: Services, rights: Rights | None, question: _Question, name: str, indexes: list[int]) -> TopicResult:
     if rights is not None and not rights.may(Operation.DESCRIBE, Resource.TOPIC, name):
         error = services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, name)
         return TopicResult(topic_name=name, partitions=[_partition(index, Position(error.code, error.message)) for index in indexes])
     topic = services.topic(name)
     ids = {index: topic.partitions[index].group_id for index in indexes if topic is not None and 0 <= index < len(topic.partitions)}
-    found = await services.broker.shares.positions.read(group_id, ids.values())
-    partitions = [_partition(index, found[ids[index]] if index in ids else Position()) for index in indexes]
+    found = await services.broker.shares.positions.read(question.group_id, ids.values())
+    positions = {index: with_unread(found[one], question.group_id, question.group, topic, index) for index, one in ids.items() if topic is not None}
+    partitions = [_partition(index, positions.get(index, Position()), question.include_due) for index in indexes]
     return TopicResult(topic_name=name, topic_id=ZERO_ID if topic is None else topic.topic_id, partitions=partitions)
 
 
-def _partition(index: int, position: Position) -> PartitionResult:
+def _partition(index: int, position: Position, include_due: bool = False) -> PartitionResult:
     return PartitionResult(
         partition_index=index,
         start_offset=position.start_offset,
@@ -64,6 +77,7 @@ def _partition(index: int, position: Position) -> PartitionResult:
         lag=position.lag,
         error_code=position.error,
         error_message=position.message or None,
+        due=position.jobs.due if include_due and position.jobs is not None else -1,
     )
 
 

@@ -8,6 +8,8 @@ from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
 
 RETENTION_HOLD = "share.retention.hold.enable"
+TOPIC_GROUP = "share.group.id"
+"""A setting of topics."""
 _T = SettingType
 _DURATION = r"(?i:P(?=.)(?:([0-9]{1,9})D)?(?:T(?=.)(?:([0-9]{1,9})H)?(?:([0-9]{1,9})M)?(?:([0-9]{1,12}(?:\.[0-9]{0,9})?)S)?)?)"
 _BY_DURATION = f"by_duration:{_DURATION}"

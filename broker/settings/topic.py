@@ -8,6 +8,7 @@ from __future__ import annotations
 from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Form, Range, ReplicaPairs, SettingDefinition, SettingType, Valid
 from broker.settings.pause import PAUSE_FORM, RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
+from broker.settings.share_groups import TOPIC_GROUP
 
 MAX_MESSAGE_BYTES_LIMIT = 64 * 1024 * 1024
 """Size limit of a log entry. A record batch is never split."""
@@ -325,6 +326,14 @@ _DEFINITIONS = (
         "Age of a segment before a new one is started, whatever its size.",
         Range(1),
         ("log.roll.ms", "log.roll.hours"),
+        acts=True,
+    ),
+    _topic(
+        TOPIC_GROUP,
+        _T.STRING,
+        "",
+        "Not in Kafka: all records are jobs of this share group, and count as its lag, even before a member has read the topic.",
+        Form(".{0,255}", "empty, or the id of a group with up to 255 characters"),
         acts=True,
     ),
     _topic(

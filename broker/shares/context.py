@@ -61,6 +61,7 @@ class ShareContext:
         self._parsed: dict[str, ShareSettings] = {}
         self._parsed_from: MetadataImage | None = None
         self._warn_at_ms: dict[str, int] = {}
+        self._refused_ms: dict[str, int] = {}
 
     def settings(self, group: str) -> ShareSettings:
         image = self.image()
@@ -69,6 +70,15 @@ class ShareContext:
         if group not in self._parsed:
             self._parsed[group] = ShareSettings.of(GroupSettings(image.group_configs.get(group), self.broker_settings))
         return self._parsed[group]
+
+    def note_refused_session(self, group: str) -> None:
+        if len(self._refused_ms) > CACHED_GROUPS_MAX:
+            self._refused_ms = {}
+        self._refused_ms[group] = self.clock.now_ms()
+
+    def refuses_sessions(self, group: str) -> bool:
+        """Whether a member of the group has lately met the node's limit of sessions."""
+        return group in self._refused_ms and self.clock.now_ms() - self._refused_ms[group] < BLOCKED.expires_ms
 
     def report(self, kind: Trouble, text: str, subject: str, *arguments: object, count: int = 1) -> None:
         """Warn, and show it in health. `subject` is the first argument of `text`."""

@@ -66,7 +66,9 @@ class DeadLetters:
     async def _attempt(self, queue: Queue) -> None:
         try:
             await self._write(queue)
+            queue.letters_fail = False
         except KafkaError as error:
+            queue.letters_fail = True
             self._context.report(BLOCKED, "share group %r cannot write dead letters; the records wait: %s", queue.group, error)
             self._resting.add(queue)
             self._due.pop(queue, None)

@@ -30,6 +30,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """`start_offset`, `lag`: -1 if the group has not read the partition. `jobs` then counts from offset 0.
 
     `overdue_ms`: the longest that a delayed record has been due. `due_offset`: the first due record without a delay, -1 if there is none.
+    `obstacle`: the `Obstacle` that the leader has found, if any. It is text, because a later version may know more.
     Version 0.2.0 sends and reads the first six fields.
     """
 
@@ -43,9 +44,4 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     overdue_ms: int = 0
     due_offset: int = -1
     stalled: bool = False
-
-    def from_beginning(self) -> Position:
-        """For a partition that was added after the group began. All its records are jobs, even before a member has read it."""
-        if self.lag >= 0 or self.jobs is None:
-            return self
-        return msgspec.structs.replace(self, start_offset=self.end_offset - self.jobs.due, lag=self.jobs.due)
+    obstacle: str = ""

@@ -98,7 +98,7 @@ class Loader:
         self._read(offset, self._ahead_bytes, read_committed, self._inspect)
 
     def read_old(self, run: Run) -> None:
-        del self.old[0 if self._lean() else OLD_WINDOWS_MAX - 1 :]
+        del self.old[0 if self.is_lean() else OLD_WINDOWS_MAX - 1 :]
         size = self._partition.available_bytes(run.first) - self._partition.available_bytes(run.stop)
         self._read(run.first, size, False, self._keep_old)
 
@@ -126,7 +126,8 @@ class Loader:
         self._context.node.run_on_thread(job, done)
         return int(not self.busy)
 
-    def _lean(self) -> bool:
+    def is_lean(self) -> bool:
+        """The windows of the node have used up their memory."""
         budget = self._context.budget
         return budget.short or self._context.windows.used_bytes > budget.part(WINDOWS_BYTES)
 
@@ -140,7 +141,7 @@ class Loader:
                 self._end(ErrorCode.NONE if result.error == ErrorCode.OFFSET_OUT_OF_RANGE else result.error)
 
         def start() -> None:
-            wanted = READ_BYTES_MIN if self._lean() else min(max(size, READ_BYTES_MIN), READ_BYTES_MAX)
+            wanted = READ_BYTES_MIN if self.is_lean() else min(max(size, READ_BYTES_MIN), READ_BYTES_MAX)
             self._count(wanted)
             self._make_room(1 if self.large else READS_MAX)
             self._partition.read(offset, wanted, -1, read_committed, True, done)

@@ -9,8 +9,10 @@ from functools import partial
 from broker.partition.partition import Partition
 from broker.shares.calls import Call, Peers, called_back
 from broker.shares.jobs import Jobs, Position
+from broker.shares.queues import PartitionQueues
 from broker.shares.table import QueueTable
 from chronik._kafka.errors import KafkaError
+from chronik._kafka.sharing import Obstacle
 from wal.entry import GroupId
 
 PARTITIONS_PER_CALL = 200
@@ -59,13 +61,20 @@ class Positions:
             partition = queues.partition
             if offset == _READ:
                 queue = queues.queues.get(group)
-                return queue.position() if queue else _unread(partition)
+                return queue.position() if queue else _unread(queues, group)
             change = partial(queues.delete, group) if offset == _DELETE else partial(queues.reset, group, max(offset, partition.log_start_offset))
             return Position(await called_back(change))
         except KafkaError as error:
             return Position(error.code, error.message)
 
 
-def _unread(partition: Partition) -> Position:
+def _unread(queues: PartitionQueues, group: str) -> Position:
+    partition = queues.partition
     start, end = partition.log_start_offset, partition.high_watermark
-    return Position(end_offset=end, leader_epoch=partition.leader_epoch, jobs=Jobs(end - start, lost=start), due_offset=start if start < end else -1)
+    obstacle = ""
+    if queues.is_full:
+        obstacle = Obstacle.GROUP_LIMIT
+    elif queues.context.refuses_sessions(group):
+        obstacle = Obstacle.SESSION_LIMIT
+    jobs = Jobs(end - start, lost=start)
+    return Position(end_offset=end, leader_epoch=partition.leader_epoch, jobs=jobs, due_offset=start if start < end else -1, obstacle=obstacle)

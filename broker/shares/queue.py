@@ -20,13 +20,15 @@ from broker.shares.loading import READS_MAX, Loader
 from broker.shares.settings import ShareSettings
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import RECLAIM_MS
+from chronik._kafka.sharing import RECLAIM_MS, Obstacle
 
 TICK_MS = 250
 IDLE_MS = 2_000
 """Windows are dropped when nothing was delivered from them for this long."""
 RUNS_PER_TURN = 1_000
 READ_COST = RUNS_PER_TURN // 4
+LOOK_AHEAD_RECORDS = 1_000
+"""While no member asks, the leader reads on until it knows so many due records. So delayed ones do not count as due."""
 STALLED_LOCKS = 2
 """A queue with work is stalled when it has not moved for so many times the duration of a lock."""
 
@@ -47,6 +49,7 @@ class Queue:
     """`open`: its start offset is committed, and it was neither replaced nor deposed. `_blocked`: a fetch has met a limit.
 
     `inherited`: it comes from an earlier leader, and no worker that prefetches has asked yet. `_reclaim_until_ms`: such workers get nothing before.
+    `letters_fail`: the last attempt to write its dead letters has failed.
     """
 
     def __init__(self, group: str, stored: Progress, owner: Owner) -> None:
@@ -55,7 +58,9 @@ class Queue:
         self.ledger = Ledger(stored, owner.context.counts)
         self.open = False
         self.inherited = False
+        self.letters_fail = False
         self._reclaim_until_ms = 0
+        self._asked_ms = owner.context.clock.now_ms()
         self._owner = owner
         self._context = owner.context
         self._loader = Loader(owner.partition, owner.context, owner.waiters.wake)
@@ -109,7 +114,22 @@ class Queue:
             overdue_ms=wall_ms - min(wall_ms, ledger.waiting.earliest_ms, *(run.due_ms for run in ready if run.due_ms)),
             due_offset=due_offset if due_offset < end else -1,
             stalled=working and now_ms - self._moved_ms > STALLED_LOCKS * context.settings(self.group).lock_ms,
+            obstacle=self._obstacle(),
         )
+
+    def _obstacle(self) -> str:
+        context, ledger, partition = self._context, self.ledger, self.partition
+        settings = context.settings(self.group)
+        needs_new_records = ledger.next_ready() is None and ledger.end_offset < partition.high_watermark
+        found = {
+            Obstacle.DISK_FULL: context.node.journal_full(),
+            Obstacle.DEAD_LETTER_TOPIC: self.letters_fail and ledger.waiting.dead > 0,
+            Obstacle.LOCK_LIMIT: ledger.locked_records >= settings.locks_max,
+            Obstacle.RUN_LIMIT: needs_new_records and self._owner.room(self) <= 0,
+            Obstacle.OPEN_TRANSACTION: needs_new_records and settings.read_committed and ledger.end_offset >= partition.last_stable_offset,
+            Obstacle.SESSION_LIMIT: context.refuses_sessions(self.group),
+        }
+        return next((obstacle for obstacle, is_met in found.items() if is_met), "")
 
     def _settings(self) -> ShareSettings:
         """Failures divide runs. Far beyond the node's limit, the parts are delivered again at once, so that they need no further room."""
@@ -128,6 +148,7 @@ class Queue:
     def take(self, demand: Demand) -> Delivery:
         """Lock records for a member. If there are none, the owner's waiters or the partition's are woken when there may be. Raises KafkaError."""
         context, ledger = self._context, self.ledger
+        self._asked_ms = context.clock.now_ms()
         self._check_last_read()
         if context.node.journal_full():
             return Delivery()  # they could not be acknowledged, and would use up their deliveries
@@ -198,6 +219,22 @@ class Queue:
         if self._count_unreadable(window) or ledger.next_ready() is None:
             self._owner.write(self.group)  # no acknowledgement will carry this progress
         return count + 1
+
+    def look_ahead(self) -> None:
+        """A step towards knowing which of the unread records are delayed. It reads nothing from a bucket."""
+        context, ledger = self._context, self.ledger
+        is_idle = self.open and context.clock.now_ms() - self._asked_ms >= IDLE_MS
+        is_on_disk = self.partition.local_start_offset <= ledger.end_offset < self.partition.high_watermark
+        if not is_idle or not is_on_disk or context.crowded or context.node.journal_full() or self._owner.room(self) <= 0:
+            return
+        window = self._loader.new
+        needs_read = window is None or not window.covers(ledger.end_offset)
+        if needs_read and self._loader.is_lean():
+            return
+        knows_enough = sum(run.stop - run.first for run in ledger.ready()) >= LOOK_AHEAD_RECORDS
+        if not knows_enough and self._admit(context.settings(self.group)):
+            self._used_ms = context.clock.now_ms()
+            self._arm()
 
     def _count_unreadable(self, window: Window) -> bool:
         """Count the unreadable times among the records that were just admitted. Returns whether there are any."""
@@ -367,6 +404,7 @@ class Queue:
             self._has_expired_locks = True
             self._changed()
         ledger.end_delays(wall_ms)
+        self.look_ahead()
         if now_ms - self._used_ms >= IDLE_MS and not self._loader.busy:
             self._loader.drop()
         if ledger.next_ready() is not None:

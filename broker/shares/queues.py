@@ -44,9 +44,14 @@ class PartitionQueues:
             if queue.ledger.waiting.dead:
                 has_dead(queue)
 
+    @property
+    def is_full(self) -> bool:
+        """No further group can begin."""
+        return len(self.queues) >= GROUPS_MAX or self.context.overfull
+
     def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None]) -> None:
         """Let a group begin at `offset`. It gets no records until that is committed: the next leader could choose a later one. Raises KafkaError."""
-        if group not in self.queues and (len(self.queues) >= GROUPS_MAX or self.context.overfull):
+        if group not in self.queues and self.is_full:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
         self._remove(group)
         queue = self.queues[group] = Queue(group, Progress(offset), self)

@@ -7,10 +7,11 @@ from collections.abc import Callable, Mapping
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.runtime.coordinators import Coordinators
 from broker.io.tasks import Tasks
+from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.partition.partition import Partition
 from broker.shares.administration import ShareAdministration
-from broker.shares.calls import Peers
+from broker.shares.calls import Peers, coordinator_of
 from broker.shares.context import ShareContext
 from broker.shares.dead_letters import DeadLetters
 from broker.shares.freshness import Freshness
@@ -36,10 +37,18 @@ class ShareService:
         """`partitions`: the replicas that clients may use. `find`: see `Positions`."""
         self.context = context
         self.tasks = tasks
+        self._coordinators = coordinators
+        self._peers = peers
         freshness = Freshness(controller, tasks)
-        self.keeper = Keeper(context, freshness, tasks)
+        self.keeper = Keeper(context, freshness, coordinators, peers, tasks)
         self.table = QueueTable(context, partitions, DeadLetters(context, partitions, controller, peers, tasks, freshness).add)
         self.sessions = Sessions(context, self.table)
         self.starter = Starter(context, coordinators, peers, tasks, freshness)
         self.positions = Positions(self.table, find, peers)
         self.administration = ShareAdministration(coordinators, self.positions, context.image, freshness)
+
+    def reports(self, group: str, first_topic: TopicImage) -> bool:
+        """Whether this node reports the lag of a group that does not exist yet. A cluster without any group has no coordinators."""
+        if self._coordinators.partition_of(group) is None:
+            return self._peers.leader_of(first_topic.partitions[0].group_id) == self._peers.node_id
+        return coordinator_of(group, self._coordinators, self.context.image(), self._peers) == self._peers.node_id

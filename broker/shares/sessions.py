@@ -72,6 +72,7 @@ class Sessions:
                 session.holding, old.holding = old.holding, {}
             self.end(old)
         elif len(self) >= int_setting(self._context.broker_settings, "group.share.max.share.sessions"):
+            self._context.note_refused_session(group)
             raise KafkaError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, "This broker has reached group.share.max.share.sessions.")
         self._sessions[group, member] = session
         self._watch()
@@ -100,6 +101,7 @@ class Sessions:
         self._partition_count += len(session.partitions) - before
         if self._partition_count > PARTITIONS_MAX:
             self.end(session)
+            self._context.note_refused_session(session.group)
             raise KafkaError(ErrorCode.SHARE_SESSION_LIMIT_REACHED, f"The share sessions of this broker have {PARTITIONS_MAX} partitions.")
 
     def end(self, session: Session) -> None:

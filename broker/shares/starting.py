@@ -17,11 +17,12 @@ from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.operations.controller import sleep
 from broker.partition.partition import Partition
 from broker.settings.share_groups import reset_duration_ms
-from broker.shares.calls import Call, Peers, called_back
+from broker.shares.calls import Call, Peers, called_back, coordinator_of
 from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.freshness import Freshness
 from broker.shares.queues import PartitionQueues
-from chronik._kafka.errors import ErrorCode, KafkaError
+from broker.shares.unread import named_group
+from chronik._kafka.errors import KafkaError
 from wal.entry import GroupId
 
 RETRY_MS = 200
@@ -69,7 +70,8 @@ class Starter:
     async def _start(self, queues: PartitionQueues, group: str, arrival: _Arrival) -> None:
         partition = queues.partition
         try:
-            initial_partitions = await self._reads.ask(self._coordinator_of(group), (group, partition.topic_id))
+            coordinator = coordinator_of(group, self._coordinators, self._context.image(), self._peers)
+            initial_partitions = await self._reads.ask(coordinator, (group, partition.topic_id))
             await self._freshness.wait()
             offset = max(await self._first_offset(partition, group, arrival), partition.log_start_offset)
             if partition.index >= initial_partitions:  # producers may find an added partition before the members do (KAFKA-20742)
@@ -84,6 +86,9 @@ class Starter:
         queues.waiters.wake()
 
     async def _first_offset(self, partition: Partition, group: str, arrival: _Arrival) -> int:
+        topic = self._context.image().topics_by_id.get(partition.topic_id)
+        if topic is not None and named_group(topic) == group:
+            return partition.log_start_offset
         settings = self._context.settings(group)
         end_offset = arrival.last_stable_offset if settings.read_committed else arrival.high_watermark
         duration_ms = reset_duration_ms(settings.offset_reset)
@@ -94,12 +99,6 @@ class Starter:
         if error:
             raise KafkaError(error)
         return min(int(offset), end_offset) if offset >= 0 else end_offset
-
-    def _coordinator_of(self, group: str) -> int:
-        number = self._coordinators.partition_of(group)
-        if number is None:
-            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        return self._peers.leader_of(self._context.image().topics[self._coordinators.topic].partitions[number].group_id)
 
     async def _serve_reads(self, question: tuple[str, bytes]) -> int:
         group_id, topic_id = question

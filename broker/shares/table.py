@@ -65,6 +65,7 @@ class QueueTable:
                 for queue in list(self.led(partition).queues.values()):
                     while queue.open and queue.trim():
                         yield LOOK * RUNS_PER_STEP
+                    queue.look_ahead()
             yield LOOK * len(partition.shares.groups)
         self.stored_bytes = size
         self._context.crowded = size >= self.stored_bytes_max

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 
 OPEN, CLOSE = 0, -1
 """The epochs that open and close a share session."""
@@ -32,3 +32,19 @@ class Verdict(IntEnum):
     @property
     def keeps_lock(self) -> bool:
         return self >= Verdict.RENEW
+
+
+class Obstacle(StrEnum):
+    """What keeps due jobs waiting, other than members that are busy. The admin API and the metrics show these values."""
+
+    NEVER_READ = "never_read"
+    NO_MEMBERS = "no_members"
+    NO_LEADER = "no_leader"
+    MEMBER_LIMIT = "member_limit"
+    SESSION_LIMIT = "session_limit"
+    GROUP_LIMIT = "group_limit"
+    LOCK_LIMIT = "lock_limit"
+    RUN_LIMIT = "run_limit"
+    OPEN_TRANSACTION = "open_transaction"
+    DEAD_LETTER_TOPIC = "dead_letter_topic"
+    DISK_FULL = "disk_full"

@@ -8,7 +8,7 @@ import typer
 
 from cli.ctl import complete
 from cli.ctl.command import BOTH, KAFKA, WATCH, Answer, CommandError, Exit, Session, command, usage
-from cli.ctl.lag import REASONS, of_group
+from cli.ctl.lag import REASONS, of_group, waiting_lines
 from cli.ctl.output import counted, table
 from cli.ctl.times import duration
 
@@ -35,7 +35,11 @@ PARTITIONS = {
 JOBS = {
     name: name.replace("_", " ").upper() for name in ("topic", "partition", "due", "delayed", "locked", "dying", "dead", "lost", "unreadable_times")
 }
-QUEUE_REASONS = {"stalled": "has members and work, but finishes nothing", "stopped": "has work, but no members"}
+QUEUE_STATUS = {
+    "warning": "has work that it cannot hand out",
+    "stalled": "has members and work, but finishes nothing",
+    "stopped": "has work, but no members for it",
+}
 TASKS = {"client": "CLIENT", "endpoint": "ENDPOINT", "active": "ACTIVE TASKS", "standby": "STANDBY TASKS"}
 RESET = {"topic": "TOPIC", "partition": "PARTITION", "offset": "OFFSET", "new_offset": "NEW OFFSET", "change": "CHANGE"}
 
@@ -75,9 +79,12 @@ def describe(session: Session, name: Name) -> Answer:
     text = [f"Group {name}: {row['state']}, {members}, lag {row['lag']}"]
     if row["type"] != "classic":
         text.append(_type_line(row))
-    reasons = QUEUE_REASONS if row["type"] == "share" else REASONS
+    reasons = QUEUE_STATUS if row["type"] == "share" else REASONS
     if row["status"] in reasons:
         text.append(f"Status: {row['status'].upper()}: it {reasons[row['status']]}")
+    if row["type"] == "share":
+        row["waiting"] = watched.get("waiting", []) if watched is not None else None
+        text += waiting_lines(watched or {})
     if row["partitions"]:
         columns = {field: heading for field, heading in PARTITIONS.items() if watched is not None or field not in ("behind", "status")}
         text += ["", *table([{**one, "behind": duration(one["lag_ms"])} for one in row["partitions"]], columns)]

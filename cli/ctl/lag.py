@@ -9,7 +9,7 @@ from urllib.parse import quote
 import typer
 
 from cli.ctl.command import ADMIN_READ, Answer, CommandError, Exit, Session, command
-from cli.ctl.output import table
+from cli.ctl.output import counted, table
 from cli.ctl.times import duration
 
 GROUPS = {"group": "GROUP", "status": "STATUS", "lag": "LAG", "age": "BEHIND", "state": "STATE"}
@@ -19,6 +19,20 @@ REASONS = {
     "stalled": "commits, but does not get further",
     "stopped": "has unread records, and commits nothing",
 }
+QUEUE_REASONS = {
+    "never_read": "no member has ever read it; check its name, or start a worker for it",
+    "no_members": "no member reads it; start a worker for it",
+    "no_leader": "a partition has no leader that responds; see kraft-ctl health",
+    "member_limit": "no member reads it, and the group has reached group.share.max.size",
+    "session_limit": "its leader has refused members at its limit of sessions; see group.share.max.share.sessions",
+    "group_limit": "a partition or its node has reached the limit for share groups; delete unused ones",
+    "lock_limit": "members hold share.partition.max.record.locks jobs of a partition; add partitions, or prefetch fewer",
+    "run_limit": "its leader has reached the limit of delayed and failed jobs; see docs/guides/queues.md#limits",
+    "open_transaction": "an open transaction comes before them; commit or abort it",
+    "dead_letter_topic": "the dead-letter topic cannot be written; see kraft-ctl health",
+    "disk_full": "the disk of its leader is full",
+}
+"""By the values of `chronik._kafka.sharing.Obstacle`."""
 ADMIN_TIMEOUT_S = 2.0
 
 
@@ -40,14 +54,29 @@ def lag(
     rows = sorted(
         (one for one in found if not problems or one["status"] != "ok"), key=lambda one: (one["status"] == "ok", -one["lag_ms"], -one["lag"])
     )
-    shown = [{**one, "age": duration(one["lag_ms"]), "what": REASONS.get(one["status"])} for one in rows]
+    shown = [{**one, "age": duration(one["lag_ms"]), "what": _meaning(one)} for one in rows]
     columns = GROUPS | ({"what": "MEANING"} if any(one["what"] for one in shown) else {})
     nothing = "all groups keep up" if problems else "no groups with committed offsets"
     text = table(shown, columns) if rows else [nothing]
+    waiting = [f"{one['group']}: {line}" for one in rows for line in waiting_lines(one)]
+    text += ["", *waiting] if waiting else []
     leaderless = [one["reason"] for one in admin.ask("/health").data.get("problems", ()) if one["code"] == "leaderless_partitions"]
     if leaderless:  # the coordinators of some groups may be among them
         text = [*(text if rows else ()), f"groups may be missing: {leaderless[0]}"]
     return Answer(rows, text, Exit.FAILED if leaderless or (problems and rows) else Exit.OK)
+
+
+def _meaning(group: Mapping[str, Any]) -> str | None:
+    return "has jobs that wait; see below" if group.get("waiting") else REASONS.get(group["status"])
+
+
+def waiting_lines(group: Mapping[str, Any]) -> list[str]:
+    """What keeps the jobs of a share group waiting. Nodes before 0.5.0 do not tell."""
+    lines = []
+    for one in group.get("waiting", ()):
+        jobs = counted(one["records"], "job") if one["records"] else "jobs"
+        lines.append(f"{jobs} waiting in {one['topic']} ({one['reason']}): {QUEUE_REASONS.get(one['reason'], 'see docs/guides/queues.md')}")
+    return lines
 
 
 def of_group(session: Session, name: str, cluster_id: str | None) -> Mapping[str, Any] | None:

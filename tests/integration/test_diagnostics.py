@@ -72,7 +72,7 @@ def test_the_lag_of_every_group_is_known(cluster: ProcessCluster, groups: dict[s
     assert found["lag"] == 3 and found["lag_ms"] > 0
     assert [(one["lag"], one["lag_ms"] > 0) for one in found["partitions"]] == [(0, False), (0, False), (3, True)]
     assert [one["status"] for one in found["partitions"]][:2] == ["ok", "ok"]
-    assert ask("lag")[-1] == {"group": "group/0", "state": "Empty", "status": "ok", "lag": 0, "lag_ms": 0}  # the worst come first
+    assert ask("lag")[-1] == {"group": "group/0", "state": "Empty", "status": "ok", "lag": 0, "lag_ms": 0, "waiting": []}  # the worst come first
     texts = [node.get("/metrics")[1] for node in cluster.nodes.values()]
     reported = [
         found for text in texts for found in re.findall(r'^chronik_consumer_lag_records{group="(.*)",topic="orders"} (.*)$', text, re.MULTILINE)

@@ -14,6 +14,7 @@ from tools.codec.schema import EMPTY_STRUCT, NEVER, NO_LAST, Field, MessageSchem
 Pair = tuple[MessageSchema, MessageSchema]
 Roots = tuple[StructSchema, StructSchema]
 
+OWN_TAG = 10_000
 _IMPLICIT = {"string": "", "bool": False, "uuid": bytes(16), "struct": EMPTY_STRUCT}
 
 
@@ -130,3 +131,17 @@ def completed(known: Mapping[int, Pair]) -> dict[int, Pair]:
     for key, (name, fields) in _NEW_KEYS.items():
         pairs.setdefault(key, (_new_message(key, f"{name}Request", fields), _new_message(key, f"{name}Response", _OUTCOME)))
     return pairs
+
+
+def with_own_fields(pair: Pair) -> Pair:
+    """Add the tagged fields that only Chronik has (docs/formats/celery.md). Other brokers skip them, and other clients never get them."""
+    request, response = pair
+    if request.name != "DescribeShareGroupOffsetsRequest":
+        return pair
+
+    def tagged(field: Field) -> Field:
+        return replace(field, tagged=field.versions, tag=OWN_TAG)
+
+    asked = _after(request.root, "groups", tagged(_field("include_due", "bool")))
+    answered = _after(response.root, "groups.topics.partitions.error_message", tagged(_field("due", "int64", default=-1)))
+    return replace(request, root=asked), replace(response, root=answered)

@@ -48,7 +48,7 @@ def generate(pairs: Mapping[int, Pair], served: Sequence[int]) -> dict[str, str]
     }
     for key in served:
         request = pairs[key][0]
-        files[f"{GENERATED}/{file_name(request)}"] = write_module(pairs[key], request.versions)
+        files[f"{GENERATED}/{file_name(request)}"] = write_module(additions.with_own_fields(pairs[key]), request.versions)
     return files
 
 

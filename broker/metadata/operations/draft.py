@@ -13,12 +13,13 @@ import msgspec
 from broker import settings
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4, check_finalized
+from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, check_finalized
 from broker.metadata.planning.assignment import BrokerLoad, check_replication_factor, place
 from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
 from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
+from broker.settings.share_groups import TOPIC_GROUP
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.acls import Acl
 from wal.entry import GroupId
@@ -170,6 +171,8 @@ class Draft:
             check_finalized(self.image, RELEASE_0_3, "Schema validation", ErrorCode.INVALID_CONFIG)
         if RETENTION_PAUSE in configs:
             check_finalized(self.image, RELEASE_0_4, f"The setting {RETENTION_PAUSE}", ErrorCode.INVALID_CONFIG)
+        if TOPIC_GROUP in configs:
+            check_finalized(self.image, RELEASE_0_5, f"The setting {TOPIC_GROUP}", ErrorCode.INVALID_CONFIG)
 
     def check_settings(self, after: Mapping[str, str], before: Mapping[str, str]) -> None:
         """Raise KafkaError(POLICY_VIOLATION) if the settings of one topic or broker grow beyond their limit, or that of all together.

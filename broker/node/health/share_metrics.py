@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from broker.metrics import COUNTER, GAUGE, Family, Sample, gauge
+from broker.node.parts.consumer_lag import GroupLag
 from broker.shares.service import ShareService
 
 EVENTS = (
@@ -40,3 +41,17 @@ def share_metrics(shares: ShareService) -> Iterator[Family]:
     yield Family("chronik_share_pending_records", GAUGE, "Records that are due, locked, delayed, or dead and still without a letter.", samples)
     samples = tuple(Sample({"group": group, "topic": topic, "outcome": outcome}, count) for (group, topic, outcome), count in failed.items())
     yield Family("chronik_share_failed_records", GAUGE, "Records that are dead or lost, since the group began or was reset.", samples)
+
+
+def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:
+    """Of the groups that this node coordinates. They include topics that no member has read."""
+    due: Counter[tuple[str, str]] = Counter()
+    blocked: list[Sample] = []
+    for group in groups:
+        blocked += [Sample({"group": group.group, "topic": one.topic, "reason": one.reason}, one.records) for one in group.waiting]
+        for partition in group.partitions:
+            if partition.jobs is not None:
+                due[group.group, partition.topic] += partition.jobs.due + partition.jobs.locked
+    samples = tuple(Sample({"group": group, "topic": topic}, count) for (group, topic), count in due.items())
+    yield Family("chronik_share_backlog_records", GAUGE, "Jobs that are due or with a member, also in topics that nobody has read.", samples)
+    yield Family("chronik_share_blocked_records", GAUGE, "Jobs that wait because nobody reads them, or because a limit is reached.", tuple(blocked))

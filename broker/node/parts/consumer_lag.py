@@ -19,11 +19,14 @@ from broker.coordinator.groups.share.group import ShareGroup
 from broker.io.links import Links
 from broker.io.steps import LOOK, Steps, await_steps
 from broker.io.tasks import OneAtATime, Tasks
-from broker.metadata.image import MetadataImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.controller import sleep
 from broker.replicas.ends import End, PartitionEnds
-from broker.shares.jobs import Jobs, Position
+from broker.shares.jobs import Jobs
 from broker.shares.positions import Positions
+from broker.shares.service import ShareService
+from broker.shares.unread import topics_by_named_group, topics_of, with_unread
+from broker.shares.watching import judge
 from raft.api import Clock
 from wal.entry import GroupId
 
@@ -50,6 +53,14 @@ class PartitionLag(msgspec.Struct, frozen=True, omit_defaults=True):
     jobs: Jobs | None = None
 
 
+class Waiting(msgspec.Struct, frozen=True):
+    """Jobs of a share group that something keeps waiting. `reason`: a `chronik._kafka.sharing.Obstacle`."""
+
+    topic: str
+    reason: str
+    records: int
+
+
 class GroupLag(msgspec.Struct, frozen=True):
     """`state`: that of the group's members, as in Kafka. `lag`: sum, `lag_ms`: maximum, `status`: the worst of all partitions."""
 
@@ -59,6 +70,7 @@ class GroupLag(msgspec.Struct, frozen=True):
     lag: int
     lag_ms: int
     partitions: tuple[PartitionLag, ...] = ()
+    waiting: tuple[Waiting, ...] = ()
 
 
 class _Watched(msgspec.Struct):
@@ -86,7 +98,7 @@ class ConsumerLag:
         clock: Clock,
         wall_time_ms: Callable[[], int],
         tasks: Tasks,
-        shares: Positions | None = None,
+        shares: ShareService | None = None,
     ) -> None:
         self._shares = shares
         self._coordinators = coordinators
@@ -134,27 +146,38 @@ class ConsumerLag:
         times_ms = (found[places[index]].time_ms if places.get(index) in found else -1 for index in range(len(records)))
         return [max(0, self._wall_time_ms() - time_ms) if time_ms >= 0 else None for time_ms in times_ms]
 
-    async def _share_groups(self, shares: Positions) -> dict[str, GroupLag]:
-        """Their lag is the number of unfinished records. Status and age leave out those that are delayed on purpose."""
-        found: dict[str, GroupLag] = {}
-        for group in [one for machine in self._coordinators() for one in machine.managed.groups.values() if isinstance(one, ShareGroup)]:
-            names = {one.group_id: (topic.name, one.partition) for topic in group.existing_topics() for one in topic.partitions}
-            partitions, worst = [], LagStatus.OK
-            added = [one.group_id for topic in group.existing_topics() for one in topic.partitions[group.topics[topic.topic_id][1] :]]
-            positions = await shares.read(group.group_id, names)
-            positions |= {one: positions[one].from_beginning() for one in added}
-            due = {one: (*names[one], position.due_offset) for one, position in positions.items() if position.due_offset >= 0}
-            ages_ms = dict(zip(due, await self.ages_ms(list(due.values())), strict=True))
-            for partition_id, position in positions.items():
-                status = _queue_status(position, bool(group.members))
-                worst = max(worst, status)
-                if position.lag >= 0:
-                    age_ms = ages_ms.get(partition_id, 0 if position.jobs or not position.lag else None)
-                    age_ms = max(position.overdue_ms, age_ms or 0) or age_ms
-                    offsets = position.start_offset, position.end_offset, position.lag
-                    partitions.append(PartitionLag(*names[partition_id], *offsets, age_ms, status.name.lower(), position.jobs))
-            found[group.group_id] = _summary(group.group_id, group.state_name(), worst, partitions)
-        return found
+    async def _share_groups(self, shares: ShareService) -> dict[str, GroupLag]:
+        """Also those that do not exist yet, if a topic names them."""
+        named = topics_by_named_group(self._image())
+        machines = self._coordinators()
+        groups: dict[str, ShareGroup | None] = {}
+        for name, topics in named.items():
+            if shares.reports(name, topics[0]) and not any(name in machine.state.entries for machine in machines):
+                groups[name] = None
+        groups |= {one.group_id: one for machine in machines for one in machine.managed.groups.values() if isinstance(one, ShareGroup)}
+        return {name: await self._share_group(shares.positions, name, group, topics_of(group, named.get(name, ()))) for name, group in groups.items()}
+
+    async def _share_group(self, leaders: Positions, name: str, group: ShareGroup | None, topics: Sequence[TopicImage]) -> GroupLag:
+        """Its lag is the number of unfinished records. Status and age leave out those that are delayed on purpose."""
+        places = {one.group_id: (topic, one.partition) for topic in topics for one in topic.partitions}
+        positions = {one: with_unread(position, name, group, *places[one]) for one, position in (await leaders.read(name, places)).items()}
+        due = {one: (places[one][0].name, places[one][1], position.due_offset) for one, position in positions.items() if position.due_offset >= 0}
+        ages_ms = dict(zip(due, await self.ages_ms(list(due.values())), strict=True))
+        partitions, worst = [], LagStatus.OK
+        waiting: Counter[tuple[str, str]] = Counter()
+        for partition_id, position in positions.items():
+            topic, index = places[partition_id]
+            status, reason, records = judge(position, group, topic)
+            worst = max(worst, status)
+            if reason:
+                waiting[topic.name, str(reason)] += records
+            if position.lag >= 0:
+                age_ms = ages_ms.get(partition_id, 0 if position.jobs or not position.lag else None)
+                age_ms = max(position.overdue_ms, age_ms or 0) or age_ms
+                offsets = position.start_offset, position.end_offset, position.lag
+                partitions.append(PartitionLag(topic.name, index, *offsets, age_ms, status.name.lower(), position.jobs))
+        summary = _summary(name, "Empty" if group is None else group.state_name(), worst, partitions)
+        return msgspec.structs.replace(summary, waiting=tuple(Waiting(*key, records) for key, records in sorted(waiting.items())))
 
     def _judge_all(self, watched: list[_Watched], states: dict[str, str], found: Mapping[tuple[GroupId, int], End]) -> Steps[dict[str, GroupLag]]:
         ends = {group: end.high_watermark for (group, _), end in found.items()}
@@ -213,13 +236,6 @@ class ConsumerLag:
         status = history.status(now_ms)
         lag_ms = 0 if not lag else max(0, wall_ms - time_ms) if time_ms >= 0 else None
         return status, PartitionLag(one.topic, one.partition, value.offset, end_offset, lag, lag_ms, status.name.lower())
-
-
-def _queue_status(position: Position, has_members: bool) -> LagStatus:
-    """A partition whose leader does not respond delivers nothing."""
-    if not has_members and position.lag > (position.jobs.delayed if position.jobs else 0):
-        return LagStatus.STOPPED
-    return LagStatus.STALLED if position.stalled or position.error else LagStatus.OK
 
 
 def _summary(group: str, state: str, status: LagStatus, partitions: Sequence[PartitionLag]) -> GroupLag:

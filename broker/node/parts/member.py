@@ -307,7 +307,7 @@ class Member:
             return alive_nodes(self.driver)
 
         partitions, links = self.replicas.by_id, base.links
-        own = ConsumerLag(self.coordination.groups.leading, ends, base.image, base.clock, base.wall_time_ms, base.tasks, self.shares.positions)
+        own = ConsumerLag(self.coordination.groups.leading, ends, base.image, base.clock, base.wall_time_ms, base.tasks, self.shares)
         tracing = Tracing(base.sampler, partitions, base.image, links, alive, base.clock, base.node_id)
         return own, GroupLags(base.node_id, lambda: own.groups, links, alive), tracing
 

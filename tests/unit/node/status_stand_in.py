@@ -15,7 +15,7 @@ from broker.network.stats import NetworkStats
 from broker.node.health.health import Health
 from broker.node.health.neighbours import Absence
 from broker.node.health.status import NodeView
-from broker.node.parts.consumer_lag import GroupLag, PartitionLag
+from broker.node.parts.consumer_lag import GroupLag, PartitionLag, Waiting
 from broker.node.parts.progress import Progress
 from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
@@ -133,6 +133,8 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     meta = SimpleNamespace(snapshot_size=77)
     lags = [PartitionLag("orders", number, 5, 9, 4, age_ms, "ok") for number, age_ms in ((0, 1500), (1, None))]
     watch = SimpleNamespace(groups={"billing": GroupLag("billing", "Stable", "stalled", 8, 1500, tuple(lags))})
+    jobs = (PartitionLag("jobs", 0, 0, 5, 5, 0, "stopped", Jobs(due=2, delayed=3)),)
+    watch.groups["mail"] = GroupLag("mail", "Empty", "stopped", 5, 0, jobs, (Waiting("jobs", "no_members", 2),))
     watch.group_counts, watch.member_counts = {("consumer", "Stable"): 1}, {("consumer", "Stable"): 3}
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
     cleaning = SimpleNamespace(topics={"orders": Compacted(3, 1, 800, 1.5, 6_000)})

@@ -90,6 +90,13 @@ class ShareGroup(ManagedGroup):
     def member_count(self) -> int:
         return len(self.members)
 
+    @property
+    def is_full(self) -> bool:
+        return len(self.members) >= int_setting(self.surroundings.settings, "group.share.max.size")
+
+    def has_subscribers(self, topic: str) -> bool:
+        return topic in self._subscribers
+
     def memory_bytes(self) -> int:
         return self._memory_bytes
 

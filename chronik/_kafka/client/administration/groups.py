@@ -124,10 +124,12 @@ def _share_lags(client: Client, group: str, more: Iterable[TopicPartition]) -> l
 
 
 def _listed(client: Client, group: str) -> Row:
-    """For a type of group that this client cannot describe."""
+    """For a type of group that this client cannot describe, and for a share group that has jobs before its first member."""
     for one in all_groups(client)[0]:
         if one["group"] == group:
             return {"state": one["state"] or "Dead", "type": one["type"], "assignor": None, "members": []}
+    if share_groups.has_jobs(client, group):
+        return {"state": "Empty", "type": "share", "assignor": None, "members": []}
     raise RefusedError(f"group {group}", ErrorCode.GROUP_ID_NOT_FOUND, _NO_GROUP, Cause.NO_GROUP)
 
 

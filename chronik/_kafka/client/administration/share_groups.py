@@ -6,22 +6,27 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import check
+from chronik._kafka.client.errors import UnsupportedApiError, check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
 
 
 class Position(NamedTuple):
-    """`offset`: of the first unfinished record. `lag`: the number of unfinished ones, None if the broker does not tell."""
+    """`offset`: of the first unfinished record. `lag`: the number of unfinished ones, None if the broker does not tell.
+
+    `due`: those of them that wait for a member, and are neither delayed nor locked. Only Chronik tells, from 0.5.0 on.
+    """
 
     offset: int
     lag: int | None
+    due: int | None = None
 
 
 def positions(client: Client, group: str) -> dict[TopicPartition, Position]:
-    """Of the partitions that the group has begun to read."""
+    """Of the partitions that the group has begun to read, and of those whose records are its jobs before that."""
     request = describe.DescribeShareGroupOffsetsRequest(groups=[describe.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=None)])
+    request.include_due = True
 
     def attempt() -> dict[TopicPartition, Position]:
         answer = client.coordinator(group).ask(request, describe.DescribeShareGroupOffsetsResponse).groups[0]
@@ -31,10 +36,19 @@ def positions(client: Client, group: str) -> dict[TopicPartition, Position]:
             for one in topic.partitions:
                 check(one.error_code, f"offset of group {group} for {topic.topic_name}-{one.partition_index}", one.error_message)
                 if one.start_offset >= 0:
-                    found[topic.topic_name, one.partition_index] = Position(one.start_offset, one.lag if one.lag >= 0 else None)
+                    lag, due = (count if count >= 0 else None for count in (one.lag, one.due))
+                    found[topic.topic_name, one.partition_index] = Position(one.start_offset, lag, due)
         return found
 
     return client.retry(attempt)
+
+
+def has_jobs(client: Client, group: str) -> bool:
+    """Whether any partition has jobs for the group, or may get some. The group need not exist."""
+    try:
+        return bool(positions(client, group))
+    except UnsupportedApiError:
+        return False
 
 
 def reset(client: Client, group: str, offsets: Mapping[TopicPartition, int]) -> None:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from struct import Struct
 
-from chronik._kafka.protocol.errors import bad_length, too_many, truncated
+from chronik._kafka.protocol.errors import bad_length, bad_tag, too_many, truncated
 from chronik._kafka.protocol.message import UNSET, Message, Structure
-from chronik._kafka.protocol.primitives import Buffer, pack_int32s, read_int32s, read_string_length, read_uvarint, skip_tagged_fields, write_uvarint
+from chronik._kafka.protocol.primitives import Buffer, pack_int32s, read_int32s, read_string_length, read_uvarint, skip_tagged_fields, write_tag, write_uvarint
 
 _new = object.__new__
 _ZERO_UUID = bytes(16)
 _S_16s = Struct(">16s")
 _S_16sB = Struct(">16sB")
+_S_t = Struct(">?")
 _S_h = Struct(">h")
 _S_hB = Struct(">hB")
 _S_i = Struct(">i")
@@ -20,6 +21,7 @@ _S_iqih = Struct(">iqih")
 _S_iqihB = Struct(">iqihB")
 _S_iqiqh = Struct(">iqiqh")
 _S_iqiqhB = Struct(">iqiqhB")
+_S_q = Struct(">q")
 
 
 class DescribeShareGroupOffsetsRequestTopic(Structure):
@@ -55,7 +57,7 @@ class DescribeShareGroupOffsetsRequestGroup(Structure):
 
 
 class DescribeShareGroupOffsetsRequest(Message):
-    __slots__ = ("groups",)
+    __slots__ = ("groups", "include_due")
 
     api_key = 90
     min_version = 0
@@ -63,17 +65,20 @@ class DescribeShareGroupOffsetsRequest(Message):
     first_flexible_version = 0
 
     groups: list[DescribeShareGroupOffsetsRequestGroup]
+    include_due: bool
 
     def __init__(
         self,
         *,
         groups: list[DescribeShareGroupOffsetsRequestGroup] = UNSET,
+        include_due: bool = False,
     ) -> None:
         self.groups = [] if groups is UNSET else groups
+        self.include_due = include_due
 
 
 class DescribeShareGroupOffsetsResponsePartition(Structure):
-    __slots__ = ("partition_index", "start_offset", "leader_epoch", "lag", "error_code", "error_message")
+    __slots__ = ("partition_index", "start_offset", "leader_epoch", "lag", "error_code", "error_message", "due")
 
     partition_index: int
     start_offset: int
@@ -81,6 +86,7 @@ class DescribeShareGroupOffsetsResponsePartition(Structure):
     lag: int
     error_code: int
     error_message: str | None
+    due: int
 
     def __init__(
         self,
@@ -91,6 +97,7 @@ class DescribeShareGroupOffsetsResponsePartition(Structure):
         lag: int = -1,
         error_code: int = 0,
         error_message: str | None = None,
+        due: int = -1,
     ) -> None:
         self.partition_index = partition_index
         self.start_offset = start_offset
@@ -98,6 +105,7 @@ class DescribeShareGroupOffsetsResponsePartition(Structure):
         self.lag = lag
         self.error_code = error_code
         self.error_message = error_message
+        self.due = due
 
 
 class DescribeShareGroupOffsetsResponseTopic(Structure):
@@ -253,10 +261,28 @@ def _decode_describe_share_group_offsets_request_v0(buffer, position, size):
         raise bad_length("DescribeShareGroupOffsetsRequest.groups", position, -1)
     _tags = buffer[position]
     position += 1
+    include_due = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("DescribeShareGroupOffsetsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("DescribeShareGroupOffsetsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                include_due = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("DescribeShareGroupOffsetsRequest.include_due", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(DescribeShareGroupOffsetsRequest)
     item.groups = groups
+    item.include_due = include_due
     return item, position
 
 
@@ -309,7 +335,18 @@ def _encode_describe_share_group_offsets_request_v0(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_describe_share_group_offsets_request_group_list_v0(out, _items)
-    out.append(0)
+    if item.include_due:
+        _count = 0
+        _section = bytearray()
+        if item.include_due:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_due)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 DescribeShareGroupOffsetsRequest._decoders = (
@@ -341,8 +378,25 @@ def _decode_describe_share_group_offsets_response_partition_list_v0(buffer, posi
             error_message = None
         _tags = buffer[position]
         position += 1
+        due = -1
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("DescribeShareGroupOffsetsResponsePartition's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("DescribeShareGroupOffsetsResponsePartition's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    due = _S_q.unpack_from(buffer, position)[0]
+                    position += 8
+                    if position != _tag_end:
+                        raise bad_tag("DescribeShareGroupOffsetsResponsePartition.due", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(DescribeShareGroupOffsetsResponsePartition)
         item.partition_index = partition_index
         item.start_offset = start_offset
@@ -350,6 +404,7 @@ def _decode_describe_share_group_offsets_response_partition_list_v0(buffer, posi
         item.lag = -1
         item.error_code = error_code
         item.error_message = error_message
+        item.due = due
         append(item)
     return items, position
 
@@ -482,7 +537,18 @@ def _encode_describe_share_group_offsets_response_partition_list_v0(out, items):
             out += _S_iqih.pack(item.partition_index, item.start_offset, item.leader_epoch, item.error_code)
             write_uvarint(out, _n)
         out += _raw
-        out.append(0)
+        if item.due != -1:
+            _count = 0
+            _section = bytearray()
+            if item.due != -1:
+                _count += 1
+                _body = bytearray()
+                _body += _S_q.pack(item.due)
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_describe_share_group_offsets_response_topic_list_v0(out, items):
@@ -570,8 +636,25 @@ def _decode_describe_share_group_offsets_response_partition_list_v1(buffer, posi
             error_message = None
         _tags = buffer[position]
         position += 1
+        due = -1
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("DescribeShareGroupOffsetsResponsePartition's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("DescribeShareGroupOffsetsResponsePartition's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    due = _S_q.unpack_from(buffer, position)[0]
+                    position += 8
+                    if position != _tag_end:
+                        raise bad_tag("DescribeShareGroupOffsetsResponsePartition.due", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(DescribeShareGroupOffsetsResponsePartition)
         item.partition_index = partition_index
         item.start_offset = start_offset
@@ -579,6 +662,7 @@ def _decode_describe_share_group_offsets_response_partition_list_v1(buffer, posi
         item.lag = lag
         item.error_code = error_code
         item.error_message = error_message
+        item.due = due
         append(item)
     return items, position
 
@@ -711,7 +795,18 @@ def _encode_describe_share_group_offsets_response_partition_list_v1(out, items):
             out += _S_iqiqh.pack(item.partition_index, item.start_offset, item.leader_epoch, item.lag, item.error_code)
             write_uvarint(out, _n)
         out += _raw
-        out.append(0)
+        if item.due != -1:
+            _count = 0
+            _section = bytearray()
+            if item.due != -1:
+                _count += 1
+                _body = bytearray()
+                _body += _S_q.pack(item.due)
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_describe_share_group_offsets_response_topic_list_v1(out, items):

@@ -1,0 +1,47 @@
+"""Judges the partitions of a share group for the admin API and the metrics: their status, and what keeps their jobs waiting. Pure."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from broker.coordinator.groups.lag import LagStatus
+from broker.coordinator.groups.share.group import ShareGroup
+from broker.metadata.image import TopicImage
+from broker.shares.jobs import Position
+from chronik._kafka.sharing import Obstacle
+
+
+class Judgement(NamedTuple):
+    """`reason`: an `Obstacle`, or "" if the jobs wait only for members that are busy. `records`: how many it concerns."""
+
+    status: LagStatus
+    reason: str = ""
+    records: int = 0
+
+
+def judge(position: Position, group: ShareGroup | None, topic: TopicImage) -> Judgement:
+    """`group`: None before its first member."""
+    if position.error:
+        return Judgement(LagStatus.STALLED, Obstacle.NO_LEADER)
+    jobs = position.jobs
+    work = position.lag - (jobs.delayed if jobs else 0)
+    if work > 0 and not _has_readers(position, group, topic):
+        return Judgement(LagStatus.STOPPED, _why_no_readers(group, topic), work)
+    waiting = work - (jobs.locked if jobs else 0)
+    if waiting > 0 and position.obstacle:
+        return Judgement(LagStatus.STALLED if position.stalled else LagStatus.WARNING, position.obstacle, waiting)
+    return Judgement(LagStatus.STALLED if position.stalled else LagStatus.OK)
+
+
+def _has_readers(position: Position, group: ShareGroup | None, topic: TopicImage) -> bool:
+    """Celery's workers also read when a full group does not list them. Their locks show that."""
+    if group is None:
+        return False
+    has_locks = position.jobs is not None and position.jobs.locked > 0
+    return group.has_subscribers(topic.name) or (group.is_full and has_locks)
+
+
+def _why_no_readers(group: ShareGroup | None, topic: TopicImage) -> Obstacle:
+    if group is not None and group.is_full:
+        return Obstacle.MEMBER_LIMIT
+    return Obstacle.NO_MEMBERS if group is not None and topic.topic_id in group.topics else Obstacle.NEVER_READ
