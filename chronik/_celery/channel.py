@@ -15,7 +15,7 @@ from kombu.transport.base import StdChannel
 from chronik._celery.bindings import PRIVATE
 from chronik._celery.envelope import Envelope, from_record
 from chronik._celery.inboxes import Inbox
-from chronik._celery.provisioning import ensure_group, ensure_topic
+from chronik._celery.provisioning import Upkeep, ensure_group, ensure_topic
 from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
 from chronik._celery.settings import warn_once
@@ -46,12 +46,16 @@ class _Subscription(NamedTuple):
 
 
 class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
-    """`_unsettled`: for each delivery tag, the function that takes its verdict. `_getters`: the consumers of `basic_get`, by queue."""
+    """`_unsettled`: for each delivery tag, the function that takes its verdict. `_getters`: the consumers of `basic_get`, by queue.
+
+    `on_last_delivery`: gets a task that has used up its attempts, in place of its consumer. Celery's worker sets it.
+    """
 
     def __init__(self, transport: Owner, channel_id: int) -> None:
         self.connection = transport
         self.channel_id = channel_id
         self.events: defaultdict[str, set[Callable[..., None]]] = defaultdict(set)
+        self.on_last_delivery: Callable[[Message], None] | None = None
         self._tags = count(1)
         self._prefetch = PREFETCH_MAX
         self._is_flowing = True
@@ -63,6 +67,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._by_topic: dict[str, _Subscription] = {}
         self._unsettled: dict[int, Callable[[Verdict], None]] = {}
         self._consumer: ShareConsumer | None = None
+        self._upkeep: Upkeep | None = None
         self._getters: dict[str, ShareConsumer] = {}
 
     def close(self) -> None:
@@ -169,7 +174,8 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         names = self.link.settings.names
         self._by_topic = {names.topic(one.queue): one for one in self._subscriptions.values() if one.inbox is None}
         if self._consumer is None:
-            self._consumer = self.link.open_consumer()
+            self._upkeep = Upkeep(names)
+            self._consumer = self.link.open_consumer(self._upkeep)
             self._limit()
         self._consumer.subscribe(self._by_topic)
 
@@ -187,8 +193,10 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             return False
         subscription = self._by_topic[job.source.topic]
         message = self._from_job(self._consumer, job, subscription.queue, subscription.no_ack)
+        is_last = not subscription.no_ack and self._upkeep is not None and self._upkeep.is_last(job.delivery)
+        callback = self.on_last_delivery if is_last and self.on_last_delivery is not None else subscription.callback
         try:
-            subscription.callback(message)
+            callback(message)
         except Exception:
             if message.begin is not None:
                 message.begin()  # a message that Celery cannot even read ends its worker, and must become a dead letter, too
@@ -208,9 +216,9 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         """The queue may have only tasks that are delayed or with others, so the wait has a limit."""
         link = self.link
         if queue not in self._getters:
-            self._getters[queue] = link.open_consumer()
+            self._getters[queue] = link.open_consumer(Upkeep(link.settings.names))
         consumer = self._getters[queue]
-        if self.count_messages(queue) <= consumer.taken_count:
+        if self.count_messages(queue, only_due=False) <= consumer.taken_count:
             return None
         consumer.subscribe([link.settings.names.topic(queue)])
         consumer.limit(consumer.taken_count + 1)

@@ -82,10 +82,10 @@ class Link:
         with self._turn, translated():
             yield self._publisher
 
-    def open_consumer(self) -> ShareConsumer:
+    def open_consumer(self, upkeep: Upkeep) -> ShareConsumer:
         names = self.settings.names
         client = self.settings.client(min(self.settings.timeout_s, CONSUMER_TIMEOUT_S))
-        consumer = ShareConsumer(client, names.group, Upkeep(names), self.wakeup.set, log)
+        consumer = ShareConsumer(client, names.group, upkeep, self.wakeup.set, log)
         self._consumers.append(consumer)
         return consumer
 

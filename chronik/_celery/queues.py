@@ -167,12 +167,12 @@ class QueueMethods:
         with link.publisher() as publisher:
             ends = _offsets(publisher.client, topic, LATEST)
             if ends:
-                count += self._count_tasks(publisher.client, topic, ends)
+                count += self._count_tasks(publisher.client, topic, ends, only_due=False)
                 partitions.delete_records(publisher.client, topic, {number: end for (_, number), end in ends.items()})
         return count
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
-        if (if_empty and self.count_messages(queue)) or (if_unused and self._count_consumers(queue)):
+        if (if_empty and self.count_messages(queue, only_due=False)) or (if_unused and self._count_consumers(queue)):
             return
         link = self.link
         is_private = not self.declared(queue).is_shared(has_tasks=True)
@@ -193,8 +193,8 @@ class QueueMethods:
         self.transport.queues.pop(queue, None)
         self.link.inboxes.delete(self.link.settings, queue)
 
-    def count_messages(self, queue: str) -> int:
-        """Includes delayed tasks, and those that workers have and have not acknowledged."""
+    def count_messages(self, queue: str, only_due: bool = True) -> int:
+        """Those that wait for a worker, as with Redis and RabbitMQ. Nodes before 0.5.0 also count those that are delayed or with a worker."""
         link = self.link
         inbox = link.inboxes.find(link.settings, queue)
         count = 0 if inbox is None else len(inbox.waiting)
@@ -202,9 +202,9 @@ class QueueMethods:
             return count
         topic = link.settings.names.topic(queue)
         with link.publisher() as publisher:
-            return count + self._count_tasks(publisher.client, topic, _offsets(publisher.client, topic, LATEST))
+            return count + self._count_tasks(publisher.client, topic, _offsets(publisher.client, topic, LATEST), only_due)
 
-    def _count_tasks(self, client: Client, topic: str, ends: Mapping[TopicPartition, int]) -> int:
+    def _count_tasks(self, client: Client, topic: str, ends: Mapping[TopicPartition, int], only_due: bool) -> int:
         if not ends:
             return 0
         try:
@@ -214,7 +214,8 @@ class QueueMethods:
                 raise
             positions = {}
         starts = _offsets(client, topic, EARLIEST) if ends.keys() - positions.keys() else {}
-        return sum(positions[place].lag or 0 if place in positions else end - starts[place] for place, end in ends.items())
+        counts = {tp: one.due if only_due and one.due is not None else one.lag or 0 for tp, one in positions.items()}
+        return sum(counts[tp] if tp in counts else end - starts[tp] for tp, end in ends.items())
 
     def _count_consumers(self, queue: str) -> int:
         link = self.link

@@ -12,8 +12,9 @@ from kombu import Connection, Exchange, Queue
 from kombu.exceptions import ChannelError, OperationalError
 
 from chronik._celery import settings as celery_settings
+from chronik._celery.provisioning import ensure_group
 from chronik._celery.settings import SettingWarning
-from chronik._kafka.client.administration import topics
+from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.connection.metadata import MetadataCache
 from chronik._kafka.client.errors import UnreachableError
@@ -130,7 +131,7 @@ def test_count_purge_and_delete(shop):
     shop.send("add", 1, 2, countdown=3600)
     with Connection(shop.url) as connection:
         channel = connection.default_channel
-        assert tuple(channel.queue_declare("celery", passive=True)) == ("celery", 2, 0)
+        assert tuple(channel.queue_declare("celery", passive=True)) == ("celery", 2, 0)  # nobody has looked at them yet
         assert shop.app.control.purge() == 2
         assert channel.queue_declare("celery", passive=True).message_count == 0
         channel.queue_delete("celery")
@@ -138,6 +139,35 @@ def test_count_purge_and_delete(shop):
             channel.queue_declare("celery", passive=True)
     shop.send("add", 5, 6)  # its connection remembers the queue as declared
     assert len(shop.kafka.records(f"{shop.namespace}.celery")) == 1
+
+
+def test_a_queue_shows_before_its_first_worker_and_counts_only_waiting_tasks(shop):
+    shop.send("add", 1, 2)
+    with admin(shop.kafka) as client, Connection(shop.url) as connection:
+        described = groups.describe(client, shop.group)
+        assert (described["state"], described["lag"], described["partitions"][0]["topic"]) == ("Empty", 1, f"{shop.namespace}.celery")
+        got = []
+        with connection.Consumer([Queue("celery")], on_message=got.append, prefetch_count=1):
+            drain(connection, lambda: got)
+            shop.send("add", 1, 2, countdown=3600)
+            shop.send("add", 1, 2)
+            shop.wait(lambda: connection.default_channel.queue_declare("celery", passive=True).message_count == 1)
+            assert shop.kafka.lag(shop.group) == 3
+
+
+def test_a_group_of_0_4_gets_a_backoff_and_keeps_its_attempts(shop):
+    needed = {"share.auto.offset.reset": "earliest", "share.retention.hold.enable": "true", "errors.deadletterqueue.topic.name": "dlq.own"}
+    shop.kafka.configure_group(shop.group, needed | {"share.delivery.count.limit": 6})
+    with admin(shop.kafka) as client:
+
+        def ensured():
+            ensure_group(client, celery_settings.Names(shop.namespace))
+            values = {row["name"]: row["value"] for row in topics.settings(client, "group", shop.group)}
+            return values["share.delivery.count.limit"], values["share.redelivery.backoff.ms"]
+
+        assert ensured() == ("7", "1000")
+        shop.kafka.configure_group(shop.group, {"share.delivery.count.limit": 6, "share.redelivery.backoff.ms": 0})
+        assert ensured() == ("6", "0")
 
 
 def test_flow_pauses_a_consumer_and_exchanges_are_not_bound_to_each_other(shop):

@@ -7,7 +7,8 @@ from importlib.util import find_spec
 
 import pytest
 from celery import chain, chord
-from kombu.exceptions import OperationalError
+from celery.exceptions import MaxRetriesExceededError, NotRegistered, Reject
+from kombu.exceptions import ContentDisallowed, OperationalError
 
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.connection.client import Client, parse_servers
@@ -81,9 +82,9 @@ def test_every_part_goes_on_after_all_nodes_were_killed(kafka_cluster, tmp_path)
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_a_task_that_kills_its_workers_is_a_dead_letter_and_prefetched_ones_live(kafka, tmp_path, pool):
-    with Shop(kafka, tmp_path, worker_prefetch_multiplier=10) as shop:
-        kafka.configure_group(shop.group, {"share.delivery.count.limit": 3})
-        shop.send("poison", "poison")
+    with Shop(kafka, tmp_path, worker_prefetch_multiplier=10, result_backend="rpc://") as shop:
+        kafka.configure_group(shop.group, {"share.delivery.count.limit": 4, "share.redelivery.backoff.ms": 0})
+        result = shop.send("poison", "poison", link_error=errback(shop, "poison"))
         for number in range(5):
             shop.send("work", number)
         for attempt in range(3):
@@ -93,6 +94,39 @@ def test_a_task_that_kills_its_workers_is_a_dead_letter_and_prefetched_ones_live
         shop.wait_until_done()
         assert shop.dead_letters() == ["poison"]
         assert shop.counts("start") == Counter({"poison": 3}) + Counter(range(5))
+        assert isinstance(result.get(PATIENCE_S, propagate=False), MaxRetriesExceededError)
+        assert shop.counts("errback") == Counter(["poison"])
+
+
+def errback(shop, name):
+    return shop.app.signature("errback", kwargs={"name": name})
+
+
+def test_callers_errbacks_chains_and_chords_learn_of_each_kind_of_dead_task(kafka, tmp_path):
+    (tmp_path / "results").mkdir()
+    with Shop(kafka, tmp_path, result_backend=f"file://{tmp_path}/results") as shop:
+        kafka.configure_group(shop.group, {"share.delivery.count.limit": 4, "share.redelivery.backoff.ms": 300})
+        app = shop.app
+        errors = {"busy": MaxRetriesExceededError, "lost": MaxRetriesExceededError, "refuse": Reject, "unknown": NotRegistered}
+        arguments = {name: (name, False) if name == "refuse" else (name,) for name in errors}
+        results = {name: shop.send(name, *arguments[name], link_error=errback(shop, name)) for name in errors}
+        pickled = shop.send("add", 1, 2, serializer="pickle", link_error=errback(shop, "pickled"))
+        chained = chain(app.signature("busy", ["chained"]), app.signature("add", [1]), app=app)()
+        joined = chord([app.signature("add", [1, 1]), app.signature("busy", ["joined"])], app=app)(app.signature("total"))
+        shop.start("one", "prefork", "--concurrency", "2", "--without-mingle", "--without-gossip")
+
+        def outcome(result):
+            return type(result.get(PATIENCE_S, propagate=False, interval=0.05))
+
+        assert {name: outcome(result) for name, result in results.items()} == errors
+        assert (outcome(pickled), outcome(chained)) == (ContentDisallowed, MaxRetriesExceededError)
+        shop.wait(joined.failed)
+        shop.wait_until_done()
+        assert shop.counts("errback") == Counter(list(errors))
+        first, second, third = (note["at"] for note in shop.notes("start") if note["name"] == "busy")
+        assert second - first >= 0.3 and third - second >= 0.6
+        assert len(kafka.records(f"dlq.{shop.group}")) == 7
+        assert "is a dead letter" in shop.log("one")
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])

@@ -73,6 +73,25 @@ def refuse(self, name, requeue):
     note("end", name, self)
 
 
+@shared_task(name="busy", bind=True, acks_late=True)
+def busy(self, name):
+    note("start", name, self)
+    raise Reject("busy", requeue=True)
+
+
+@shared_task(name="lost", bind=True, acks_late=True, reject_on_worker_lost=True)
+def lost(self, name):
+    """Kills its own process of the pool."""
+    note("start", name, self)
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@shared_task(name="errback")
+def errback(request, error, traceback, name):
+    with open(os.environ[JOURNAL], "a") as journal:
+        journal.write(json.dumps({"event": "errback", "name": name, "error": type(error).__name__}) + "\n")
+
+
 @shared_task(name="poison", bind=True, acks_late=True, reject_on_worker_lost=True)
 def poison(self, name):
     """Kills all processes of its worker at once."""
