@@ -19,5 +19,6 @@ from chronik._kafka.client.settings.url import SCHEME, TLS_SCHEME
 
 __all__ = ["Transport"]
 
-TRANSPORT_ALIASES[SCHEME] = TRANSPORT_ALIASES[TLS_SCHEME] = "chronik.celery:Transport"
+TRANSPORT_ALIASES[SCHEME] = "chronik.celery:Transport"
+TRANSPORT_ALIASES[TLS_SCHEME] = "chronik._celery.transport:TlsTransport"
 worker.install()

@@ -106,6 +106,11 @@ def adopt_url(connection: Any) -> None:
     urls = [text for text in (connection.hostname, *connection.alt) if text and "://" in text]
     if connection.hostname in urls:
         fields = parse_url(connection.hostname)
+        unknown = sorted(fields.keys() - _URL_FIELDS - {"transport", "hostname", "insist"})
+        if unknown:
+            raise ValueError(
+                f"the broker's URL has the unknown option {unknown[0]!r}; it takes login_method, ssl_ca_certs and the other ssl_ options"
+            )
         connection.hostname = fields["hostname"]
         for name in _URL_FIELDS:
             if fields.get(name) is not None:
@@ -135,7 +140,7 @@ def read_settings(connection: Any) -> Settings:
 
 def _servers(connection: Any) -> tuple[tuple[str, int], ...]:
     """Of all URLs, so that the first that responds is used without a failover by kombu."""
-    is_bare_alternate = connection.hostname in connection.alt  # after a failover, kombu leaves its port in the host
+    is_bare_alternate = connection.hostname in connection.alt and ":" in connection.hostname  # after a failover, kombu leaves its port in the host
     found = [] if is_bare_alternate else [(connection.hostname, connection.port)]
     for url in connection.alt:
         parts = parse_url(url if "://" in url else f"{SCHEME}://{url}")

@@ -164,3 +164,9 @@ class Transport(base.Transport):  # type: ignore[misc]
                     self.channels.append(channel)
                 return True
         return False
+
+
+class TlsTransport(Transport):
+    """That of the scheme `chroniks://`. Its name asks for TLS, so kombu may take the URL apart at once."""
+
+    can_parse_url = False

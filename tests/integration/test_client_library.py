@@ -22,6 +22,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchResponse
 from chronik._kafka.protocol._generated.produce import ProduceResponse
 from chronik._kafka.records.reader import Record
+from chronik.testing import Cluster
 
 PATIENCE_S = 60
 BROKEN = "broken"
@@ -195,6 +196,24 @@ def test_a_topic_that_is_created_again_gets_writes_and_ends_reads(kafka):
         kafka.wait_for(lambda: len(client.topic("t").partitions) == 2)
         assert producer.write("t", records("added"), [1]) == [(1, 1, 0)]
     assert values(kafka, "t") == [*map(str, b"abcdef"), "added"]
+
+
+@pytest.mark.parametrize("later_topic", ["old", "new"])
+def test_a_producer_that_outlives_its_cluster_shares_its_id_with_no_other(later_topic):
+    """A new cluster gives out the same ids again, and would acknowledge one producer's batch as a repetition of the other's."""
+    with Cluster() as first:
+        first.create_topic("old", 1)
+        client = client_of(first)
+        survivor = Producer(client)
+        survivor.write("old", records("gone"))
+        port = parse_servers(first.bootstrap_servers)[0][1]
+    with Cluster(port=port) as second, survivor, client, Producer(client_of(second)) as newcomer:
+        for name in (later_topic, "other"):
+            second.create_topic(name, 1)
+        newcomer.write("other", records("uses an epoch"))
+        survivor.write(later_topic, records("survivor"))
+        newcomer.write(later_topic, records("newcomer"))
+        assert values(second, later_topic) == ["survivor", "newcomer"]
 
 
 def test_each_partition_is_first_in_turn(kafka):

@@ -1,5 +1,6 @@
 """Addresses, login and TLS from a URL: the library, `kraft-ctl`, `chronik.sql` and Celery read them alike."""
 
+import json
 import ssl
 import subprocess
 from urllib.parse import quote
@@ -72,6 +73,31 @@ def test_celery_never_speaks_in_the_clear_however_the_transport_is_chosen(transp
 def test_one_secure_url_is_enough_for_celery(transport):
     assert read_settings(Connection("chroniks://one", transport=transport).clone()).access.tls is not None
     assert read_settings(Connection("chronik://one", transport=transport).clone()).access.tls is None
+
+
+def test_celery_refuses_an_unknown_option_and_keeps_its_port():
+    with pytest.raises(ValueError, match="unknown option 'tls'"):
+        Connection("chronik://one?tls=true").info()
+    assert read_settings(Connection("a;b", port=7, transport="chronik")).servers[0] == ("a", 7)
+    assert Connection(f"chroniks://ann:{SECRET}@one").hostname == "one"
+
+
+@pytest.mark.parametrize("url", ["chronik://ann@corp.example:{}@a", "chronik://a;ann:{}@b", "chroniks://a?ssl_password={}", "chronik://:{}@[::1]:1"])
+def test_no_password_is_shown(url):
+    assert SECRET not in without_secrets(url.format(SECRET))
+
+
+def test_urls_may_be_listed_with_commas():
+    url = "chronik://ann@a:1,chronik://b:2, chronik://[::1]:3"
+    assert [str(one) for one in read_url(url).addresses] == ["a:1", "b:2", "[::1]:3"] and without_secrets(url) == url
+
+
+def test_a_secure_context_never_speaks_in_the_clear(contexts, tmp_path):
+    contexts.write_text(json.dumps({"contexts": {"far": {"servers": "chroniks://far", "registry": "far:8081"}}}))
+    (tmp_path / "plain").write_text("security.protocol=PLAINTEXT")
+    with pytest.raises(CommandError, match="asks for TLS"):
+        session_of({"context": "far", "servers": "far", "client_file": str(tmp_path / "plain")})
+    assert session_of({"context": "far", "registry": None, "tls_ca": None}).access().tls is not None
 
 
 def test_commands_and_sql_take_the_url():

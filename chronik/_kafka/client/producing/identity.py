@@ -35,6 +35,20 @@ class Epochs:
     def __init__(self, is_idempotent: bool) -> None:
         self.upcoming: Identity | None = None if is_idempotent else NO_IDENTITY
         """None while a producer id is needed."""
+        self._cluster_id: str | None = None
+
+    def begin(self, identity: Identity, cluster_id: str | None) -> None:
+        self.upcoming = identity
+        self._cluster_id = cluster_id
+
+    def renounce(self) -> None:
+        """Ask for a new id. A cluster that has replaced the old one gives the present id to others, and would take their batches for repetitions."""
+        if self.upcoming != NO_IDENTITY:
+            self.upcoming = None
+
+    def check_cluster(self, cluster_id: str | None) -> None:
+        if cluster_id != self._cluster_id:
+            self.renounce()
 
     def take(self) -> Identity | None:
         found = self.upcoming

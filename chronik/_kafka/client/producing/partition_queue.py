@@ -2,7 +2,7 @@
 
 - A partition has one batch at a time. After a retriable error the same bytes are sent again, and the broker drops a repetition.
 - A batch that is dropped may still arrive. So the partition then begins a new epoch, whose first batch makes the broker refuse the old one.
-- A batch that may have been stored is never rebuilt. Its records are acknowledged, or they fail with UnknownResultError.
+- A batch that may have been stored is rebuilt only if the broker lacks it. Its records are acknowledged, or fail with UnknownResultError.
 """
 
 from __future__ import annotations

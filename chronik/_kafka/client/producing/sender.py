@@ -142,6 +142,7 @@ class Sender:
         batches: dict[PartitionQueue, Batch] = {}
         size_bytes = 0
         now_s = time.monotonic()
+        self._epochs.check_cluster(self._client.cluster_id)
         due = [queue for topic in self._busy.values() for leader, queue in topic.due() if leader == node]
         for queue in sorted(due, key=lambda one: one.sent_s):
             batch = queue.take(node, self._epochs.take, now_s)
@@ -192,7 +193,10 @@ class Sender:
             found = self._read_metadata(client, [topic.name for topic in topics])
             with self._lock:
                 for topic in topics:
-                    topic.refresh(found if isinstance(found, Exception) else found[topic.name], asked_s)
+                    result = found if isinstance(found, Exception) else found[topic.name]
+                    if topic.is_replaced_by(result):
+                        self._epochs.renounce()  # the whole cluster may be new, with the same configured id
+                    topic.refresh(result, asked_s)
                     self._dispatch(topic, time.monotonic())
 
     def _wait_for_topics(self) -> list[TopicQueue]:
@@ -207,6 +211,7 @@ class Sender:
                 wake_at_s = min((topic.refresh_at_s for topic in self._busy.values()), default=now_s + TICK_S)
                 self._workers[None].has_work.wait(min(wake_at_s - now_s, TICK_S))
             del self._workers[None]
+            self._epochs.renounce()
             return []
 
     def _review(self, now_s: float) -> None:
@@ -229,7 +234,7 @@ class Sender:
                 raise InvalidResponseError("a broker has described other topics than it was asked for")
             has_usable_topic = any(not topic.error_code for topic in found.values())
             if has_usable_topic and self._epochs.upcoming is None:
-                self._epochs.upcoming = request_identity(client)
+                self._epochs.begin(request_identity(client), client.cluster_id)
         except Exception as error:  # noqa: BLE001 - the callers get it
             return error
         return found

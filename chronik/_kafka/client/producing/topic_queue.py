@@ -52,8 +52,7 @@ class TopicQueue:
             self._refreshes = 0
             self._failure = None
         self.used_s = now_s
-        is_same_topic = cached is not None and (self._metadata is None or cached.topic_id == self._metadata.topic_id)
-        if cached is not None and is_same_topic and not self._unrouted and _has_partitions(cached, delivery):
+        if cached is not None and not self.is_replaced_by(cached) and not self._unrouted and _has_partitions(cached, delivery):
             self._metadata = cached
             self._route(delivery, cached)
         else:
@@ -90,6 +89,11 @@ class TopicQueue:
             self.refresh_at_s = min(self.refresh_at_s, self._refreshed_s + DOUBT_S / 2)
         return silent
 
+    def is_replaced_by(self, found: TopicMetadata | Exception) -> bool:
+        if self._metadata is None or isinstance(found, Exception) or found.error_code:
+            return False
+        return found.topic_id != self._metadata.topic_id
+
     def refresh(self, found: TopicMetadata | Exception, asked_s: float) -> None:
         """Take the result of a request that began at `asked_s`. Its errors do not fail later deliveries: their topic may be newer."""
         self.refresh_at_s = inf
@@ -103,7 +107,7 @@ class TopicQueue:
             self._fail_refresh(error, asked_s)
             return
         self._failure = None
-        if self._metadata is not None and found.topic_id != self._metadata.topic_id:
+        if self.is_replaced_by(found):
             self._start_again()
         self._metadata = found
         for queue in self._busy.values():

@@ -83,6 +83,8 @@ def with_context(flags: Mapping[str, Any], warn: Callable[[str], None]) -> dict[
     if "servers" in given and "servers" in stored and _asks_for_tls(stored["servers"]) and not _gives_tls(stored | given):
         raise SettingError("context {name} asks for TLS; add {tls_ca}", name=name)
     found = {key: value for key, value in stored.items() if key in flags and key in FIELDS} | given
+    if "tls_ca" in flags and is_url(stored.get("servers", "")):  # its login and TLS also hold for the registry
+        found.setdefault("servers", stored["servers"])
     if needed not in found:  # the default would be another cluster
         template = "context {name} has no address for this command; run `kraft-ctl context set {name} {flag} HOST:PORT`"
         raise SettingError(template, name=name, flag=_FLAGS_OF_CONTEXT_SET[needed])
@@ -99,7 +101,14 @@ def _asks_for_tls(servers: str) -> bool:
 
 def _gives_tls(settings: Mapping[str, Any]) -> bool:
     is_secure_url = is_url(settings["servers"]) and _asks_for_tls(settings["servers"])
-    return is_secure_url or any(map(settings.get, ("tls_ca", "client_file")))
+    if is_secure_url or settings.get("tls_ca"):
+        return True
+    if not settings.get("client_file"):
+        return False
+    from chronik._kafka.security.client_properties import read_access  # slow to import
+
+    with reading("{client_file}"):
+        return read_access(read_path(settings["client_file"]))[0].tls
 
 
 def _servers_of_file(path: str) -> dict[str, str]:

@@ -16,6 +16,7 @@ from chronik._values.text import bare, quoted
 SCHEME = "chronik"
 TLS_SCHEME = "chroniks"
 _BEGINNING = re.compile(r"chroniks?://", re.IGNORECASE)
+_SEPARATOR = re.compile(r";|,\s*(?=chroniks?://)", re.IGNORECASE)
 _PARTS = re.compile(r"(?:(?P<scheme>\w+)://)?(?:(?P<login>[^/?#]*)@)?(?P<hosts>[^/?#@]*)(?:/[^?#@]*)?(?:\?(?P<query>[^#]*))?")
 _FOR_CELERY = ("connect_timeout", "heartbeat")
 _ESCAPE = "write each of / ? # ; in a password with a percent sign, as %2F %3F %23 %3B"
@@ -36,8 +37,8 @@ def is_url(text: str) -> bool:
 
 
 def read_url(text: str) -> ClusterUrl:
-    """Further brokers follow after a semicolon, or after a comma among the hosts. One `chroniks://` means TLS for all. Raises ValueError."""
-    urls = [_parts(item.strip()) for item in bare(text).split(";") if item.strip()]
+    """Further brokers follow after a semicolon or a comma. One `chroniks://` means TLS for all. Raises ValueError."""
+    urls = [_parts(item.strip()) for item in _SEPARATOR.split(bare(text)) if item.strip()]
     try:
         addresses = [read_address(host or "localhost", PORTS["servers"], "localhost") for url in urls for host in url["hosts"].split(",")]
     except ValueError as error:
@@ -56,7 +57,7 @@ def read_url(text: str) -> ClusterUrl:
 def without_secrets(text: str) -> str:
     """Addresses or a URL, for display."""
     text = re.sub(r"(?i)(ssl_password=)[^&;]*", r"\1**", text)
-    return re.sub(r"(://[^:/@;]*:)[^;]*@", r"\1**@", text)
+    return re.sub(r"((?:^|;|://)[^:/;]*:)(?!//)[^;]*@", r"\1**@", text)
 
 
 def _parts(item: str) -> re.Match[str]:
