@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
+from itertools import compress
 
 from crc32c import crc32c
 
 from broker.backup.archive import Archive, BackupError, Piece
+from broker.backup.restore.window import FIRST_BYTES, Window
 from broker.remote.bucket import BucketError, DamagedObject, MissingObject
 from broker.remote.threads import start_thread
 from chronik._base.errors import check
@@ -30,6 +33,11 @@ class _Range:
     first: Piece
     end: int
     result: Future[bytes | None] | None = None
+    seconds: float = 0.0  # that the request has taken
+
+    @property
+    def size_bytes(self) -> int:
+        return self.end - self.first.position
 
     @property
     def is_one_piece(self) -> bool:
@@ -47,7 +55,8 @@ class Downloads:
         self._ahead: deque[tuple[Piece, _Range]] = deque()
         self._ahead_bytes = 0
         self._waiting: deque[_Range] = deque()
-        self._running: list[Future[bytes | None]] = []
+        self._running: list[_Range] = []
+        self._window = Window(AHEAD_BYTES)
 
     def take(self, piece: Piece) -> bytes:
         """Blocks. Earlier pieces that were not taken are dropped. Raises BackupError."""
@@ -83,13 +92,28 @@ class Downloads:
 
     def _started(self, needed: _Range) -> Future[bytes | None]:
         """Start requests in the order of their use, at least up to `needed`."""
-        self._running = [one for one in self._running if not one.done()]
-        while needed.result is None or (self._waiting and len(self._running) < REQUESTS_MAX):
+        ended = [one.result is not None and one.result.done() for one in self._running]
+        for one in compress(self._running, ended):
+            self._window.note(one.size_bytes, one.seconds)
+        self._running = [one for one, has_ended in zip(self._running, ended, strict=True) if not has_ended]
+        while needed.result is None or (self._waiting and self._has_room(self._waiting[0])):
             later = self._waiting.popleft()
             if later.result is None:
-                later.result = start_thread(partial(self._read, later))
-                self._running.append(later.result)
+                later.result = start_thread(partial(self._timed, later))
+                self._running.append(later)
         return needed.result
+
+    def _has_room(self, wanted: _Range) -> bool:
+        running_bytes = sum(one.size_bytes for one in self._running)
+        fits = len(self._running) < REQUESTS_MAX and running_bytes + wanted.size_bytes <= self._window.size_bytes
+        return fits or wanted.result is not None  # it is in the queue once for each of its pieces
+
+    def _timed(self, wanted: _Range) -> bytes | None:
+        began_s = time.monotonic()
+        try:
+            return self._read(wanted)
+        finally:
+            wanted.seconds = time.monotonic() - began_s
 
     def _read(self, wanted: _Range) -> bytes | None:
         """None if some of several pieces are lost."""
@@ -118,7 +142,8 @@ def _ranges(pieces: Sequence[Piece]) -> list[_Range]:
     found: dict[Piece, _Range] = {}
     last = None
     for piece in sorted(pieces, key=lambda one: (one.name, one.position)):
-        if last is None or last.first.name != piece.name or not 0 <= piece.position - last.end <= GAP_BYTES:
+        is_near = last is not None and last.first.name == piece.name and 0 <= piece.position - last.end <= GAP_BYTES
+        if last is None or not is_near or last.size_bytes + piece.size_bytes > FIRST_BYTES:
             last = _Range(piece, 0)
         last.end = piece.position + piece.size_bytes
         found[piece] = last

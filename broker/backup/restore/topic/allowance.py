@@ -1,9 +1,13 @@
-"""Limits the downloads that the partitions of one restore hold together, so that clients keep their memory. Loop thread only."""
+"""Limits the downloads that the partitions of one restore hold together, so that clients keep their memory, and no request times out.
+
+Loop thread only.
+"""
 
 from __future__ import annotations
 
 import asyncio
 
+from broker.backup.restore.window import Window
 from broker.memory import MemoryBudget
 from broker.remote.requests import TRANSFERS
 
@@ -15,12 +19,12 @@ class Allowance:
 
     def __init__(self, memory: MemoryBudget) -> None:
         self._account = memory.account(TRANSFERS)
-        self._limit_bytes = memory.part(HELD_BYTES_MAX)
+        self.window = Window(memory.part(HELD_BYTES_MAX))
         self._held_bytes = 0
         self._freed = asyncio.Event()
 
     def fits(self, size_bytes: int) -> bool:
-        return not self._held_bytes or self._held_bytes + size_bytes <= self._limit_bytes
+        return not self._held_bytes or self._held_bytes + size_bytes <= self.window.size_bytes
 
     async def take(self, size_bytes: int) -> None:
         while not self.fits(size_bytes):

@@ -1,6 +1,7 @@
 """Reads the batches of one partition from a backup, from any offset on: first the tiered ones, then those of its chain. Loop thread only.
 
-Commands in the chain are not passed on. They belong to the original: its log start, its objects in the bucket, and the positions of its queues.
+Commands in the chain are not passed on. They belong to the original: its log start, and its objects in the bucket. `positions/saved.py`
+reads those of its queues.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import msgspec
 
 from broker.backup.archive import Archive, Chain, Damaged, Piece, Start, read_entries
 from broker.backup.restore.topic.allowance import Allowance
+from broker.backup.restore.window import Window
 from broker.partition.observer import split_state
 from broker.partition.state import decode_command, decode_state
 from broker.partition.tier_state import TierState
@@ -73,7 +75,7 @@ class ChainReader:
         start = msgspec.msgpack.decode(await self._requests.call(partial(_read, piece)), type=Start)
         own, _ = split_state(start.state.data)
         tier = decode_state(own).tier
-        for link in _links(self._chain):
+        for link in links_of(self._chain):
             if tier.end_offset >= piece.end_offset:
                 break
             tier = await self._requests.call(partial(_tier_after, tier, link))
@@ -99,7 +101,7 @@ class ChainReader:
                         yield await running[0][1]
                         allowance.give_back(running.popleft()[0])
                     await allowance.take(download.size_bytes)
-                    running.append((download.size_bytes, _start(download)))
+                    running.append((download.size_bytes, _start(download, allowance.window)))
                     while running and is_full():
                         yield await running[0][1]
                         allowance.give_back(running.popleft()[0])
@@ -121,7 +123,7 @@ class ChainReader:
                 waiting += reversed(unpack_index(await self._tiered_bytes(span)))
             else:
                 yield _Download(span.length, partial(self._block, span, min(span.end_offset, head.tiered_end)))
-        for link in _links(self._chain):
+        for link in links_of(self._chain):
             if link.end_offset > offset:
                 yield _Download(link.pieces[0].size_bytes, partial(self._requests.call, partial(_batches_of, link)))
 
@@ -151,13 +153,20 @@ def position_of(batches: memoryview, offset: int) -> int:
     return position
 
 
-def _start(download: _Download) -> asyncio.Future[Stretch]:
-    future = asyncio.ensure_future(download.run())
+def _start(download: _Download, window: Window) -> asyncio.Future[Stretch]:
+    async def timed() -> Stretch:
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        stretch = await download.run()
+        window.note(download.size_bytes, loop.time() - began_s)
+        return stretch
+
+    future = asyncio.ensure_future(timed())
     future.add_done_callback(lambda done: done.cancelled() or done.exception())  # only the first failure is reported
     return future
 
 
-def _links(chain: Chain) -> Iterator[Chain]:
+def links_of(chain: Chain) -> Iterator[Chain]:
     """One chain for each piece. Its start only says where the piece before it ends."""
     before = chain.start
     for piece in chain.pieces:
@@ -169,17 +178,17 @@ def _read(piece: Piece, bucket: Readable) -> bytes:
     return Archive(bucket).read(piece)
 
 
-def _entries(link: Chain, bucket: Readable, kind: EntryKind) -> Iterator[Entry]:
+def entries_of(link: Chain, bucket: Readable, kind: EntryKind) -> Iterator[Entry]:
     return (entry for entries in read_entries(link, Archive(bucket).read) for entry in entries if entry.kind == kind)
 
 
 def _batches_of(link: Chain, bucket: Readable) -> Stretch:
-    batches = b"".join(entry.payload() for entry in _entries(link, bucket, EntryKind.DATA))
+    batches = b"".join(entry.payload() for entry in entries_of(link, bucket, EntryKind.DATA))
     return Stretch(memoryview(batches), link.end_offset)
 
 
 def _tier_after(tier: TierState, link: Chain, bucket: Readable) -> TierState:
-    for entry in _entries(link, bucket, EntryKind.COMMAND):
+    for entry in entries_of(link, bucket, EntryKind.COMMAND):
         command = decode_command(entry.payload())
         if isinstance(command, TierState) and command.follows(tier):
             tier = command
