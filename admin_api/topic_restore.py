@@ -1,4 +1,4 @@
-"""Routes that restore one topic from a backup (docs/operations/backup.md)."""
+"""Routes that restore a topic, a group, ACLs or schemas from a backup (docs/operations/undo-a-mistake.md)."""
 
 from __future__ import annotations
 
@@ -22,10 +22,28 @@ class RestoreTopic(Request):
     at_ms: int | None = Field(None, ge=0, le=LONG_MAX, description="Take the newest backup up to this time. Missing: the newest that has the topic.")
     bytes_per_second: int = Field(0, ge=0, le=LONG_MAX, description="What each node may restore; 0: no limit.")
     allow_stale: bool = Field(False, description="Accept partitions that had no leader when the backup was made.")
+    replace: bool = Field(False, description="Rename a topic that has this name now. It can then only be read.")
+    keep_as: str | None = Field(None, min_length=1, max_length=249, description="Its new name. Missing: the name with -replaced.")
+    dry_run: bool = Field(False, description="Respond with 200 and the changes instead of a task, and change nothing.")
+
+
+class RestoreAcls(Request):
+    at_ms: int = Field(ge=0, le=LONG_MAX, description="Take the newest backup up to this time.")
+    dry_run: bool = Field(False, description="Change nothing.")
+
+
+class RestoreGroup(RestoreAcls):
+    group: str = Field(min_length=1, max_length=32_767)
+    allow_stale: bool = Field(False, description="Accept older positions if its coordinator was away when the backup was made.")
+
+
+class ReadSchemas(Request):
+    subject: str = Field(min_length=1, max_length=1000)
+    at_ms: int = Field(ge=0, le=LONG_MAX, description="Take the newest backup up to this time.")
 
 
 class StartedRestore(BaseModel):
-    """`task`: its id in /admin/tasks. `offsets`: of all partitions together."""
+    """`task`: its id in /admin/tasks. `offsets`: of all partitions together. `kept_as`: the new name of the replaced topic."""
 
     task: str
     topic: str
@@ -35,6 +53,7 @@ class StartedRestore(BaseModel):
     partitions: int
     offsets: int
     remarks: list[str]
+    kept_as: str | None
 
 
 def topic_restore_routes(operations: ClusterOperations) -> APIRouter:
@@ -46,10 +65,34 @@ def topic_restore_routes(operations: ClusterOperations) -> APIRouter:
         """The topics of the newest backup at or before a time."""
         return answer(await operations.restores.topics(at_ms))
 
-    @routes.post("/restore", tags=["changes"], status_code=202, responses={202: {"model": StartedRestore}})
+    @routes.get("/of-topic", tags=["cluster"])
+    @needs(READ)
+    async def backups_of_topic(topic: Annotated[str, Query(min_length=1, max_length=249)]) -> Response:
+        """The backups that have a topic, oldest first."""
+        return answer(await operations.restores.backups_with(topic))
+
+    @routes.post("/restore", tags=["changes"], status_code=202, responses={200: {"description": "A dry run"}, 202: {"model": StartedRestore}})
     @needs(CHANGE)
     async def restore_topic(body: RestoreTopic) -> Response:
-        """Begin to restore one topic from a backup, under a name that is free."""
-        return answer(await operations.restores.start(body.topic, body.name, body.at_ms, body.bytes_per_second, body.allow_stale), 202)
+        """Begin to restore one topic from a backup, under a name that is free or in the place of the present topic."""
+        return answer(await operations.restores.start(**body.model_dump()), 200 if body.dry_run else 202)
+
+    @routes.post("/restore-group", tags=["changes"])
+    @needs(CHANGE)
+    async def restore_group(body: RestoreGroup) -> Response:
+        """Give a consumer group or share group without members its positions of a backup."""
+        return answer(await operations.part_restores.group(body.group, body.at_ms, body.allow_stale, body.dry_run))
+
+    @routes.post("/restore-acls", tags=["changes"])
+    @needs(CHANGE)
+    async def restore_acls(body: RestoreAcls) -> Response:
+        """Add the ACLs of a backup that are missing now."""
+        return answer(await operations.part_restores.acls(body.at_ms, body.dry_run))
+
+    @routes.post("/read-schemas", tags=["changes"])
+    @needs(CHANGE)
+    async def read_schemas(body: ReadSchemas) -> Response:
+        """The records of `_schemas` about a subject in a backup. It changes nothing, but passes the subject's ACLs, so it needs the same right."""
+        return answer(await operations.part_restores.schemas(body.subject, body.at_ms))
 
     return routes

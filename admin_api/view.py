@@ -91,7 +91,29 @@ class TopicRestore(Protocol):
 
     async def topics(self, at_ms: int) -> Json: ...
 
-    async def start(self, topic: str, name: str | None, at_ms: int | None, bytes_per_second: int, allow_stale: bool) -> Json: ...
+    async def backups_with(self, topic: str) -> Json: ...
+
+    async def start(
+        self,
+        topic: str,
+        name: str | None,
+        at_ms: int | None,
+        bytes_per_second: int,
+        allow_stale: bool,
+        replace: bool,
+        keep_as: str | None,
+        dry_run: bool,
+    ) -> Json: ...
+
+
+class PartRestore(Protocol):
+    """`broker.node.administration.part_restore` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+
+    async def group(self, name: str, at_ms: int, allow_stale: bool, dry_run: bool) -> Json: ...
+
+    async def acls(self, at_ms: int, dry_run: bool) -> Json: ...
+
+    async def schemas(self, subject: str, at_ms: int) -> Json: ...
 
 
 class ClusterOperations(Protocol):
@@ -111,6 +133,9 @@ class ClusterOperations(Protocol):
 
     @property
     def restores(self) -> TopicRestore: ...
+
+    @property
+    def part_restores(self) -> PartRestore: ...
 
     @property
     def upgrade(self) -> ClusterUpgrade: ...

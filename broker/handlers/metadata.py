@@ -170,7 +170,7 @@ class MetadataHandler:
     def _chosen(self, version: int, body: MetadataRequest) -> Iterable[TopicImage]:
         """The topics in the response."""
         if _asks_for_all(version, body):
-            return (topic for topic in self._services.broker.image.topics.values() if topic.name != META_TOPIC and not topic.restoring)
+            return (topic for topic in self._services.broker.image.topics.values() if topic.name != META_TOPIC and not topic.is_hidden)
         asked = (self._services.topic(one.topic_id if one.name is None else one.name) for one in _distinct(body.topics or ()))
         return (topic for topic in asked if topic is not None)
 
@@ -252,7 +252,7 @@ class MetadataHandler:
                 code = errors.get(asked.name, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
                 return _Refused(code if is_topic_name(asked.name) else ErrorCode.INVALID_TOPIC_EXCEPTION, asked.name, ZERO_ID)
         if rights is None or _may_see(rights, topic):
-            return _Refused(ErrorCode.LEADER_NOT_AVAILABLE, topic.name, topic.topic_id) if topic.restoring else topic
+            return _Refused(ErrorCode.LEADER_NOT_AVAILABLE, topic.name, topic.topic_id) if topic.is_hidden else topic
         code = self._services.authorizer.refuse(rights, Operation.DESCRIBE, Resource.TOPIC, topic.name).code
         return _Refused(code, asked.name, asked.topic_id if asked.name is None else ZERO_ID)
 
@@ -268,7 +268,7 @@ class MetadataHandler:
                 replicas = partition.shown_replicas
                 offline = () if online.issuperset(replicas) else tuple(node for node in replicas if node not in online)
                 nodes = replicas, tuple(leaders.isr_of(partition.group_id)) or replicas, offline
-                if leader in online:
+                if leader in online and not topic.restoring:
                     topics.partition(0, partition.partition, leader, epoch, nodes)
                 else:
                     topics.partition(ErrorCode.LEADER_NOT_AVAILABLE, partition.partition, -1, epoch, nodes)

@@ -82,12 +82,18 @@ def _commit(machine: GroupsMachine, services: Services, request: Request, body: 
     offsets: dict[TopicPartition, StoredOffset] = {}
     missing = ErrorCode.UNKNOWN_TOPIC_ID if by_id else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     names: list[str | None] = []
+    restoring: set[str] = set()
+    # A member that the restore has removed must give up. aiokafka would retry without its generation, until that overwrites the restored offset.
+    closed = ErrorCode.UNKNOWN_MEMBER_ID if body.generation_id_or_member_epoch < 0 else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     for topic in body.topics:
         found = name_and_id(services, topic.name, topic.topic_id, by_id)
         names.append(found[0] if found is not None else None)
         if found is None:
             continue
         name, topic_id = found
+        if services.broker.image.topics[name].restoring:
+            restoring.add(name)  # the client's position belongs to the topic that had the name before
+            continue
         for partition in topic.partitions:
             if services.broker.image.partition(name, partition.partition_index) is None:
                 continue
@@ -100,8 +106,9 @@ def _commit(machine: GroupsMachine, services: Services, request: Request, body: 
         topics = []
         for topic, name in zip(body.topics, names, strict=True):
             partitions = []
+            not_stored = closed if name in restoring else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             for partition in topic.partitions:
-                error = missing if name is None else errors.get((name, partition.partition_index), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                error = missing if name is None else errors.get((name, partition.partition_index), not_stored)
                 partitions.append(OffsetCommitResponsePartition(partition_index=partition.partition_index, error_code=error))
             topics.append(OffsetCommitResponseTopic(name=topic.name, topic_id=topic.topic_id, partitions=partitions))
         reply(OffsetCommitResponse(topics=topics))

@@ -80,7 +80,7 @@ def _offsets(body: TxnOffsetCommitRequest, topics: list[TopicImage | None]) -> d
     offsets: dict[TopicPartition, StoredOffset] = {}
     for topic, known in zip(body.topics, topics, strict=True):
         for partition in topic.partitions:
-            if known is not None and 0 <= partition.partition_index < len(known.partitions):
+            if known is not None and not known.restoring and 0 <= partition.partition_index < len(known.partitions):
                 offsets[known.name, partition.partition_index] = StoredOffset(
                     partition.committed_offset, partition.committed_leader_epoch, partition.committed_metadata or "", -1, -1, known.topic_id
                 )

@@ -197,6 +197,14 @@ class ImageBuilder:
         topic = self._writable("trash").pop(record.topic_id).topic
         self._put_topic(replace(topic, first_epoch=max(topic.first_epoch, record.first_epoch)))
 
+    def _topic_renamed(self, record: r.TopicRenamed) -> None:
+        topic = self._topic(record.topic_id, record)
+        del self._writable("topics")[topic.name]
+        check(record.name not in self._state["topics"], f"topic {record.name} renamed beside another one")
+        former_names = {**topic.former_names, record.former_name: record.renamed_ms}
+        epoch = max(topic.first_epoch, record.first_epoch)
+        self._put_topic(replace(topic, name=record.name, replaced=record.replaced, former_names=former_names, first_epoch=epoch))
+
     def _epochs_retired(self, record: r.EpochsRetired) -> None:
         retired: dict[str, r.EpochsRetired] = self._writable("retired_epochs")
         retired.pop(record.name, None)
@@ -312,7 +320,8 @@ class ImageBuilder:
     def _mark_restoring(self, restoration: r.Restoration | None, restoring: bool) -> None:
         """The topic may have been deleted before its task ends."""
         if restoration is not None and restoration.topic_id in self._state["topics_by_id"]:
-            self._put_topic(replace(self._state["topics_by_id"][restoration.topic_id], restoring=restoring))
+            topic = self._state["topics_by_id"][restoration.topic_id]
+            self._put_topic(replace(topic, restoring=restoring, awaited=restoring and restoration.positions))
 
     def _task_ended(self, record: r.TaskEnded) -> None:
         tasks: dict[int, TaskImage] = self._writable("tasks")
@@ -406,6 +415,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.TopicDeleted: ImageBuilder._topic_deleted,
     r.TopicTrashed: ImageBuilder._topic_trashed,
     r.TopicRestored: ImageBuilder._topic_restored,
+    r.TopicRenamed: ImageBuilder._topic_renamed,
     r.EpochsRetired: ImageBuilder._epochs_retired,
     r.DeletionConfirmed: ImageBuilder._deletion_confirmed,
     r.ConfigChanged: ImageBuilder._config_changed,
@@ -433,6 +443,8 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
 def _topic_records(topic: TopicImage) -> Iterator[r.Record]:
     specs = tuple(r.PartitionSpec(p.replicas, () if p.first_voters == p.replicas else p.first_voters) for p in topic.partitions)
     yield r.TopicCreated(topic.name, topic.topic_id, specs, dict(topic.configs), topic.first_epoch)
+    for name, renamed_ms in topic.former_names.items():
+        yield r.TopicRenamed(topic.topic_id, topic.name, name, renamed_ms, topic.replaced)
     if topic.origin is not None:
         yield r.OriginChanged(topic.topic_id, topic.origin)
     for p in topic.partitions:

@@ -75,6 +75,18 @@ class TopicImage:
     origin: TopicOrigin | None = None  # of a mirror's copy
     first_epoch: int = 0  # the lowest leader epoch of its partitions
     restoring: bool = False  # a running task fills it from a backup
+    awaited: bool = False  # it is `restoring`, and its groups will get their positions
+    replaced: bool = False  # a restore has taken its name; it can only be read
+    former_names: Mapping[str, int] = field(default_factory=dict)  # with the wall-clock time until which it had each
+
+    @property
+    def is_hidden(self) -> bool:
+        """An awaited topic is shown, without leaders. Otherwise its consumers would give up their partitions, and ask again only minutes later."""
+        return self.restoring and not self.awaited
+
+    def has_had_name(self, name: str) -> bool:
+        """A replica keeps its files under the name that the topic had when the replica was created."""
+        return name == self.name or name in self.former_names
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,6 +112,17 @@ class TopicRestored(RecordBase, frozen=True, omit_defaults=True):
     first_epoch: int = 0
 
 
+class TopicRenamed(RecordBase, frozen=True, omit_defaults=True):
+    """The topic had `former_name` until `renamed_ms`, a wall-clock time. `replaced`: a restore has taken that name, and the topic is read-only."""
+
+    topic_id: bytes
+    name: str
+    former_name: str
+    renamed_ms: int
+    replaced: bool = False
+    first_epoch: int = 0
+
+
 OTHER_NAMES = ""
 
 
@@ -208,10 +219,12 @@ class PartitionMove(msgspec.Struct, frozen=True, array_like=True):
     replicas: tuple[int, ...]
 
 
-class Restoration(msgspec.Struct, frozen=True):
+class Restoration(msgspec.Struct, frozen=True, omit_defaults=True):
     """The topic `topic_id` is filled with the topic `source_id` of the backup with `number` and `time_ms`.
 
     `offsets`: how many its partitions have together. `remarks`: what the operator must know about the result.
+    `positions`: the groups get their saved positions before the topic opens. `whole`: that has begun, so the topic opens however the task ends.
+    `replaced_id`: the topic that had the name before, and gets it back if the restore is given up.
     """
 
     topic_id: bytes
@@ -220,6 +233,9 @@ class Restoration(msgspec.Struct, frozen=True):
     time_ms: int
     offsets: int
     remarks: str = ""
+    positions: bool = False
+    whole: bool = False
+    replaced_id: bytes = b""
 
 
 class TaskStarted(RecordBase, frozen=True, omit_defaults=True):
@@ -326,6 +342,7 @@ Record = (
     | TopicDeleted
     | TopicTrashed
     | TopicRestored
+    | TopicRenamed
     | EpochsRetired
     | DeletionConfirmed
     | ConfigChanged

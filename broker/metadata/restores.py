@@ -1,7 +1,7 @@
-"""Queries about the topics that are being restored from a backup (docs/adr/0104). Pure.
+"""Queries about the topics that are being restored from a backup (docs/adr/0104, 0125). Pure.
 
 Such a topic is created in the same entry as its task, and is `restoring` for as long as the task runs. The entry that ends the task opens the topic
-to clients, or deletes it.
+to clients, or deletes it. A topic that it replaces is renamed in the first entry, and gets its name back in the one that deletes its successor.
 """
 
 from __future__ import annotations
@@ -30,11 +30,20 @@ def backups_in_use(image: MetadataImage) -> set[int]:
 
 
 def without_restoring(image: MetadataImage) -> MetadataImage:
-    """The image as a backup saves it: a topic that is not whole yet must never come back as if it were."""
+    """The image as a backup saves it: a topic that is not whole yet must never come back as if it were.
+
+    The topic that it replaces is saved under its own name, as long as a cancel would bring it back.
+    """
     restores = running_restores(image)
     if not restores:
         return image
-    whole = [topic for topic in image.topics.values() if not topic.restoring]
+    undecided = (one for one in restores.values() if not one.whole and one.topic_id in image.topics_by_id)
+    names = {one.replaced_id: image.topics_by_id[one.topic_id].name for one in undecided}
+    whole = [
+        replace(topic, name=names[topic.topic_id], replaced=False) if topic.topic_id in names else topic
+        for topic in image.topics.values()
+        if not topic.restoring
+    ]
     return replace(
         image,
         topics={topic.name: topic for topic in whole},

@@ -59,6 +59,8 @@ _EARLIER_MISSING: Final = AppendResult(
     ErrorCode.NOT_LEADER_OR_FOLLOWER, message="an earlier batch of the producer was just refused; nothing was appended, retry both batches"
 )
 _RESTORING: Final = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER, message="the topic is being restored from a backup")
+_REPLACED: Final = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER, message="a restore has replaced this topic; it can only be read")
+"""Retriable, because a producer that writes by the topic's id must ask for metadata again, and then finds the restored topic."""
 _DISK_FULL: Final = AppendResult(ErrorCode.KAFKA_STORAGE_ERROR, message="the disk is full; nothing was appended, retry when there is free space")
 _TOO_FEW_REPLICAS: Final = AppendResult(
     ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, message="the records are committed, but fewer replicas than min.insync.replicas have them"
@@ -296,6 +298,8 @@ class Appender:
             return NOT_LEADER
         if self.config.restoring and not (marker and self.copy_state.phase == PROMOTED):
             return _RESTORING
+        if self.config.replaced and not marker:
+            return _REPLACED
         if (self.config.closed or self.copy_state.closings & 1) and not marker:
             return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, "kraft-ctl mirror revert has closed the topic; write to the source"))
         if self.config.mirror and self.copy_state.phase != PROMOTED:

@@ -59,6 +59,7 @@ class TopicConfig:
     schemas: SchemaRules | None = None
     closed: bool = False  # by the revert of a mirror
     restoring: bool = False  # from a backup; clients can neither read nor write
+    replaced: bool = False  # by a restore; clients can only read
     tiered: bool = False
     uploads_paused: bool = False
     delete_on_disable: bool = False

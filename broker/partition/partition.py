@@ -76,6 +76,7 @@ class Partition:
         "_max_timestamp",
         "_max_timestamp_offset",
         "_observer",
+        "_preparer",
         "_producers",
         "_reader",
         "_rolling",
@@ -103,7 +104,8 @@ class Partition:
         self._gate = TransactionGate(self._producers, context.verify, topic, index)
         self._commands = CommandQueue()
         self._command_went_last = False
-        self._appender = Appender(context, self._marks, self._producers, self._gate, Preparer(context, f"{topic}-{index}"), self._commands)
+        self._preparer = Preparer(context, f"{topic}-{index}")
+        self._appender = Appender(context, self._marks, self._producers, self._gate, self._preparer, self._commands)
         self._waiters = FetchWaiters()
         self._reader = Reader(context, self.group_id, self._marks, self._producers, self._appender)
         self._rolling = Rolling(self.group_id, self._appender.config)
@@ -119,6 +121,12 @@ class Partition:
         self.shares = ShareLog()
         self.survey = TimestampSurvey(self._marks, self._end_survey)
         self._observer = context.observe(topic, index) if context.observe is not None else None
+
+    def rename(self, topic: str) -> None:
+        """Its log keeps the name under which it has its files."""
+        self.topic = topic
+        self._gate.rename(topic)
+        self._preparer.rename(f"{topic}-{self.index}")
 
     def attach(self, group: Group) -> None:
         """Set the Raft group. Called once, after `restore`."""

@@ -165,9 +165,12 @@ class Preparer:
 
     def __init__(self, context: PartitionContext, place: str) -> None:
         self._context = context
+        self.waiting: list[Preparation] = []
+        self.rename(place)
+
+    def rename(self, place: str) -> None:
         self._place = place
         self._topic = place.rpartition("-")[0]
-        self.waiting: list[Preparation] = []
 
     def has_known_schemas(self, records: memoryview, rules: SchemaRules) -> bool:
         checks = self._context.schemas

@@ -210,6 +210,10 @@ class ShareLog:
         self._proposed = self.number
         self._room_bytes = self.run_count()  # a large state must not delay the first acknowledgements
 
+    def write_whole(self) -> None:
+        """Let the next command hold the whole state."""
+        self._room_bytes = 0
+
     def make_command(self) -> bytes | None:
         """The writer's changes since the last call, for `Partition.propose`."""
         if self.writer is None:

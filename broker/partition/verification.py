@@ -65,6 +65,9 @@ class TransactionGate:
         self._index = index
         self._known: dict[int, Verification] = {}
 
+    def rename(self, topic: str) -> None:
+        self._topic = topic
+
     def enter(self, transactional_id: str, producer: tuple[int, int], add: bool, then: Then) -> None:
         """Call `then` when it is known whether the partition belongs to the transaction of `producer` = (id, epoch)."""
         producer_id, epoch = producer

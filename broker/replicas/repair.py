@@ -157,7 +157,8 @@ class Repair:
             generation = await self._controller.bump_generation(group_id, generation_of(old))
             replica = replica_of(replicas.node, generation)
         logs = [(log.topic, log.partition) for log in replicas.store.groups.values() if log is not group.log]
-        kept = await self._files.keep(group, found[0].name, (found[0].name, group.log.partition) in logs)
+        folder = group.log.topic if found[0].has_had_name(group.log.topic) else found[0].name
+        kept = await self._files.keep(group, folder, (folder, group.log.partition) in logs)
         found = self._find(group_id)
         if found is None or not replicas.driver.is_open(group) or not group.log.quarantined:
             return  # deleted, moved or stopped meanwhile

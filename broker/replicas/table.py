@@ -60,7 +60,7 @@ LEASE_CHECK_MS = 10
 
 def _configured_by(topic: TopicImage) -> tuple[object, ...]:
     """All that the `TopicConfig` of a topic's partitions depends on."""
-    return topic.configs, topic.origin, topic.restoring
+    return topic.configs, topic.origin, topic.restoring, topic.replaced
 
 
 class Replicas:
@@ -124,7 +124,9 @@ class Replicas:
                 self._open(group_log, config, max(image.stored_replica(self.node, group_id) or 0, known))
 
     def _open(self, group_log: GroupLog, config: TopicConfig, replica: int = 0) -> RaftGroup:
-        group_id, topic = group_log.group_id, group_log.topic
+        group_id = group_log.group_id
+        known = self._image.topics_by_id.get(group_id[:16])
+        topic = known.name if known is not None and known.has_had_name(group_log.topic) else group_log.topic
         replica = max(replica, own_replica(group_log, self.node), self._first_replica)
         applied = group_log.applied_state.index if group_log.applied_state is not None else 0
         if group_log.first_index > applied + 1 and not group_log.quarantined:
@@ -154,7 +156,7 @@ class Replicas:
             if before is topic:
                 continue
             has_grown = before is not None and len(before.partitions) != len(topic.partitions)  # recovery may have opened the new ones already
-            if before is None or has_grown or _configured_by(before) != _configured_by(topic):
+            if before is None or has_grown or before.name != topic.name or _configured_by(before) != _configured_by(topic):
                 self._configure(topic)
             if self._current:
                 self._incomplete[topic_id] = (0, self._incomplete.get(topic_id, (0, ""))[1])
@@ -283,7 +285,7 @@ class Replicas:
         self.driver.close_group(group_id)
         self.by_name.pop((partition.topic, partition.index), None)
         group_log = group.log
-        if group_log.topic == topic.name:
+        if topic.has_had_name(group_log.topic):
             group_log.install_snapshot(0, 0, 0, payload)
             group_log.quarantine("")
         else:  # recovery found only journal frames, without the topic's name
@@ -307,6 +309,8 @@ class Replicas:
             self._configs[key] = self.topic_config(topic.configs)
         if topic.restoring:
             return replace(self._configs[key], restoring=True)
+        if topic.replaced:
+            return replace(self._configs[key], replaced=True)
         if topic.origin is not None and topic.origin.closed:
             return replace(self._configs[key], closed=True)
         return self._configs[key] if topic.origin is None else replace(self._configs[key], mirror=topic.origin.mirror)
@@ -317,8 +321,15 @@ class Replicas:
             partition = self.by_id.get(image.group_id)
             if partition is not None:
                 partition.configure(config)
+                if partition.topic != topic.name and partition.topic in topic.former_names:
+                    self._rename(partition, topic.name)
                 if partition.topic == topic.name:  # recovery may have opened a deleted topic of this name later
                     self.by_name[topic.name, image.partition] = partition
+
+    def _rename(self, partition: Partition, topic: str) -> None:
+        if self.by_name.get((partition.topic, partition.index)) is partition:
+            del self.by_name[partition.topic, partition.index]
+        partition.rename(topic)
 
     def remove(self, group_id: GroupId, reason: str) -> None:
         """Delete our replica of a group. Called only for an explicit record in `__meta`."""

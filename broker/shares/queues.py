@@ -8,6 +8,7 @@ from functools import partial
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.partition.api import CommandResult
 from broker.partition.partition import Partition
+from broker.partition.runs import RunTable
 from broker.partition.shares import Progress, ShareCommand
 from broker.partition.waiters import FetchWaiters
 from broker.shares.context import ShareContext
@@ -49,12 +50,14 @@ class PartitionQueues:
         """No further group can begin."""
         return len(self.queues) >= GROUPS_MAX or self.context.overfull
 
-    def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None]) -> None:
+    def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None], unfinished: RunTable | None = None) -> None:
         """Let a group begin at `offset`. It gets no records until that is committed: the next leader could choose a later one. Raises KafkaError."""
         if group not in self.queues and self.is_full:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
         self._remove(group)
-        queue = self.queues[group] = Queue(group, Progress(offset), self)
+        queue = self.queues[group] = Queue(group, Progress(offset, unfinished or RunTable()), self)
+        if unfinished:
+            self.partition.shares.write_whole()  # a change has only the runs that the ledger has touched
 
         def committed(error: ErrorCode) -> None:
             queue.open = not error and self.queues.get(group) is queue

@@ -31,9 +31,9 @@ class QueueTable:
         self.stored_bytes = 0
         self.stored_bytes_max = min(STORED_BYTES_MAX, context.budget.limit_bytes // 2)
 
-    def led(self, partition: Partition | None) -> PartitionQueues:
-        """Raises KafkaError unless this node may respond as the leader."""
-        if partition is None or not partition.leadership()[1] or partition.config.restoring:
+    def led(self, partition: Partition | None, restoring: bool = False) -> PartitionQueues:
+        """Raises KafkaError unless this node may respond as the leader. `restoring`: the caller is the task that restores the partition."""
+        if partition is None or not partition.leadership()[1] or partition.config.restoring != restoring:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         writer = partition.shares.writer
         return writer if isinstance(writer, PartitionQueues) else PartitionQueues(partition, self._context, self._has_dead)
@@ -61,7 +61,8 @@ class QueueTable:
         for partition in [one for one in self._partitions.values() if one.shares.groups]:
             runs = partition.shares.run_count()
             size += RUN_BYTES * runs + GROUP_BYTES * len(partition.shares.groups)
-            if (runs or (partition.shares.first_unfinished() or 0) < partition.high_watermark) and partition.leadership()[1]:
+            has_work = runs or (partition.shares.first_unfinished() or 0) < partition.high_watermark
+            if has_work and partition.leadership()[1] and not partition.config.restoring:
                 for queue in list(self.led(partition).queues.values()):
                     while queue.open and queue.trim():
                         yield LOOK * RUNS_PER_STEP

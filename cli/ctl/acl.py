@@ -54,7 +54,7 @@ def list_acls(
     wanted = AclFilter(resource, name, Pattern.MATCH, principal and _principal(principal), None, Operation.ANY, Permission.ANY)
     with session.kafka() as client:
         rows = acls.find(client, wanted)
-    return Answer(rows, _table(rows) if rows else ["no ACLs"])
+    return Answer(rows, acl_table(rows) if rows else ["no ACLs"])
 
 
 @command(app, "add")
@@ -84,7 +84,7 @@ def add(
     _check_can_match(principal, names, prefix)
     with session.kafka() as client:
         rows = acls.add(client, wanted)
-    return Answer(rows, _table(rows))
+    return Answer(rows, acl_table(rows))
 
 
 @command(app, "remove")
@@ -122,7 +122,7 @@ def remove(
         rows = acls.remove(client, filters)
     if not rows:
         raise CommandError(Exit.NOT_FOUND, f"there are no such ACLs; `kraft-ctl acl list {principal}` shows those that exist")
-    return Answer(rows, ["removed:", *_table(rows)])
+    return Answer(rows, ["removed:", *acl_table(rows)])
 
 
 def _names(topics: Names, groups: Names, ids: Names, cluster: bool, owners: Names) -> dict[str, Names]:
@@ -155,7 +155,7 @@ def _check_can_match(principal: str, names: dict[str, Names], prefix: bool) -> N
         warn(f"{user!r} matches only the user of exactly this name; there are no groups, lists or patterns of users, and '*' alone is everybody")
 
 
-def _table(rows: list[dict[str, Any]]) -> list[str]:
+def acl_table(rows: list[dict[str, Any]]) -> list[str]:
     return table([{**row, "shown": row["name"] + ("…" if row["pattern"] == "prefixed" else "")} for row in rows], COLUMNS)
 
 

@@ -31,7 +31,7 @@ SYSTEMCTL = re.compile(r"\$ (?:sudo )?systemctl (start|stop|restart)(?: --no-blo
 DATA = "/var/lib/chronik/data"
 CHANGES = re.compile(
     r"produce|create|delete|alter|reset|set |unregister|step-down|transfer|decommission|reassign|rebalance|restart|POST|remove-lost|force-mem"
-    r"|acl remove|\b(?:cp|mv|rm|tar)\b"
+    r"|acl remove|backup restore|config unset|\b(?:cp|mv|rm|tar)\b"
 )
 """Commands that are run once, except with `--dry-run`. All others are repeated until the cluster has the state on the page."""
 BUSY = re.compile(r"^- (?:node \d+: )?(?:the disk is slow: an fsync took|the event loop was blocked for) .*\n(?:  .*\n)?", re.MULTILINE)

@@ -187,4 +187,7 @@ def test_rules_and_dashboard_name_existing_metrics(runner: Runner) -> None:
 
 
 def test_all_pages_with_commands_are_run() -> None:
-    assert {path.stem for path in FOLDER.glob("*.md") if "```console" in path.read_text()} == set(PAGES)
+    assert {path.stem for path in FOLDER.glob("*.md") if "```console" in path.read_text()} == {
+        *PAGES,
+        "undo-a-mistake",
+    }  # test_undo_page.py runs that

@@ -2,10 +2,10 @@
 
 import json
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import AcknowledgeType, Consumer, KafkaError, KafkaException, Producer, ShareConsumer, TopicPartition
 
 from broker.backup.archive import Archive
 from broker.backup.restore.cluster.metadata import saved_image
@@ -221,6 +221,16 @@ def test_clients_cannot_use_a_half_restored_topic_and_a_cancel_removes_it(cluste
         ("ticks --as ''", 2, "name"),
         ("__consumer_offsets --as new", 2, "is an internal topic"),
         ("ticks --as __transaction_state", 2, "is an internal topic"),
+        ("ticks --replace", 2, "repeat it with --yes"),
+        ("ticks --replace --as new", 2, "only replace one of its own name"),
+        ("ticks --replace --keep-as ticks", 1, "choose another name for the replaced topic"),
+        ("ticks --replace --keep-as a/b", 2, "Topic name is invalid"),
+        ("ticks --keep-as old", 2, "add --replace"),
+        ("", 2, "name one thing to restore"),
+        ("ticks --acls", 2, "name one thing to restore"),
+        ("--acls", 2, "add --at with a time before it"),
+        ("--acls --at 0s --replace", 2, "are for topics"),
+        ("--group nobody --at 0s", 4, "has no positions of a group nobody"),
     ],
 )
 def test_a_refusal_says_what_to_do(cluster, line, code, text):
@@ -260,6 +270,140 @@ def test_a_compacted_topic_keeps_its_gaps(cluster):
     wait_until("the same records", lambda: read(cluster, "prices-before") == before)  # a backup may have more than compaction has left
     write(producer, "prices-before", [b"next"], key=b"new")
     assert read(cluster, "prices-before")[-1][0] == 300
+
+
+def commit(cluster, group, topic, offsets):
+    with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": group, "log_level": 0})) as consumer:
+        consumer.commit(offsets=[TopicPartition(topic, *one) for one in enumerate(offsets)], asynchronous=False)
+
+
+def committed(cluster, group, topic, count=1):
+    with closing(Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": group, "log_level": 0})) as consumer:
+        return [one.offset for one in consumer.committed([TopicPartition(topic, number) for number in range(count)], 60)]
+
+
+def work_off(cluster, topic, count, released=()):
+    """Take `count` jobs of the queue `workers`, and finish all but the `released` ones. Returns their values."""
+    settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "workers", "share.acknowledgement.mode": "explicit", "log_level": 0}
+    values = set()
+
+    def take():
+        for job in consumer.poll(0.2):
+            values.add(job.value())
+            consumer.acknowledge(job, AcknowledgeType.RELEASE if job.value() in released else AcknowledgeType.ACCEPT)
+        return len(values) >= count
+
+    with closing(ShareConsumer(settings)) as consumer:
+        consumer.subscribe([topic])
+        wait_until("the jobs", take)
+        consumer.commit_sync(60)
+    return sorted(values)
+
+
+def test_groups_and_queues_go_on_where_they_were_after_a_deletion_or_a_wrong_reset(cluster):
+    create(cluster, "jobs", {}, 2)
+    ctl(cluster, "config set group workers share.auto.offset.reset=earliest")
+    producer = producer_of(cluster)
+    write(producer, "jobs", [b"a", b"b", b"c", b"d"])
+    write(producer, "jobs", [b"x", b"y"], 1)
+    commit(cluster, "billing", "jobs", [3, 1])
+    work_off(cluster, "jobs", 6, released=[b"b"])
+    write(producer, "jobs", [b"e"])
+    at_ms = save(cluster)
+    ctl(cluster, "topic delete jobs --yes")
+    ctl(cluster, "group delete workers --yes")
+    ctl(cluster, "config set group workers share.auto.offset.reset=latest")
+
+    assert "these groups get their positions of that time: billing, workers" in restore(cluster, "jobs")
+
+    assert committed(cluster, "billing", "jobs", 2) == [3, 1]
+    assert work_off(cluster, "jobs", 2) == [b"b", b"e"]
+    restore(cluster, f"--group workers --at {at_ms} --yes")
+    assert work_off(cluster, "jobs", 2) == [b"b", b"e"]
+
+    ctl(cluster, "group reset billing --topic jobs --to-latest")
+    with Client(parse_servers(cluster.bootstrap), 60) as client:
+        partitions.delete_records(client, "jobs", {0: 4})
+    assert "the records from 3 to there are deleted" in restore(cluster, f"--group billing --at {at_ms} --dry-run")
+    assert committed(cluster, "billing", "jobs", 2) == [5, 2]
+    restore(cluster, f"--group billing --at {at_ms} --yes")
+    assert committed(cluster, "billing", "jobs", 2) == [4, 1]
+
+    ctl(cluster, "topic delete jobs --yes")
+    create(cluster, "jobs", {})
+    output = restore(cluster, f"--group billing --at {at_ms} --yes", code=1)
+    assert "jobs-0: the topic was restored or created again since; the partition ends at 0 now" in output
+    assert "jobs-1: the partition does not exist now" in output
+    save(cluster)
+    assert ctl(cluster, "backup list jobs").splitlines()[-1].endswith("the topic was created again or restored")
+    assert "no kept backup has a topic jbos" in ctl(cluster, "backup list jbos", code=4)
+
+
+def test_a_replacement_keeps_the_present_topic_and_takes_running_clients_along(cluster):
+    create(cluster, "sales", {})
+    producer = producer_of(cluster)
+    good = [b"good %d" % number for number in range(10)]
+    write(producer, "sales", good)
+    seen = {"classic": [], "consumer": []}
+    for group in seen:
+        commit(cluster, group, "sales", [7])
+    at_ms = save(cluster)
+    write(producer, "sales", [b"garbage"] * 20)
+    transactional = producer_of(cluster, **{"transactional.id": "till"})
+    transactional.init_transactions(60)
+
+    def have_seen(value):
+        for group, consumer in consumers.items():
+            seen[group] += [one.value() for one in consumer.consume(100, 0.05) if not one.error()]
+        return all(value in values for values in seen.values())
+
+    with ExitStack() as stack:
+        settings = {"bootstrap.servers": cluster.bootstrap, "auto.offset.reset": "latest", "auto.commit.interval.ms": 100, "log_level": 0}
+        consumers = {name: stack.enter_context(closing(Consumer({**settings, "group.id": name, "group.protocol": name}))) for name in seen}
+        for consumer in consumers.values():
+            consumer.subscribe(["sales"])
+        wait_until("the garbage", lambda: have_seen(b"garbage") and all(committed(cluster, group, "sales") == [30] for group in seen))
+        assert "has members" in restore(cluster, f"--group classic --at {at_ms} --yes", code=1)
+        transactional.begin_transaction()
+        write(transactional, "sales", [b"open during the replacement"])
+        for values in seen.values():
+            values.clear()
+
+        task_id = json.loads(restore(cluster, f"sales --at {at_ms} --replace --yes --no-wait --format json"))["task"]
+        producer.produce("sales", b"meanwhile")
+        wait_until("the restore", lambda: have_seen(good[9]), 120)
+        wait_until("the last record", lambda: have_seen(b"meanwhile") and all(values[-1] == b"meanwhile" for values in seen.values()))
+        assert task_of(cluster.nodes[1], task_id)["state"] == "done"
+
+    transactional.commit_transaction(60)
+    assert [values[-4:] for values in seen.values()] == [[*good[7:], b"meanwhile"]] * 2
+    assert [record[3] for record in read(cluster, "sales")] == [*good, b"meanwhile"]
+    cluster.nodes[1].terminate()
+    cluster.start()
+    assert [record[3] for record in read(cluster, "sales-replaced")] == [*good, *[b"garbage"] * 20, b"open during the replacement"]
+    ctl(cluster, "topic delete sales-replaced --yes")
+    assert [record[3] for record in read(cluster, "sales")] == [*good, b"meanwhile"]
+
+
+def test_a_cancelled_replacement_leaves_records_and_positions_as_they_were(cluster):
+    create(cluster, "stock", {})
+    producer = producer_of(cluster)
+    write(producer, "stock", VALUES[:300])
+    commit(cluster, "counting", "stock", [100])
+    at_ms = save(cluster)
+    write(producer, "stock", [b"since"])
+    commit(cluster, "counting", "stock", [301])
+    task_id = json.loads(restore(cluster, f"stock --at {at_ms} --replace --yes --throttle 1 --no-wait --format json"))["task"]
+    assert f"task {task_id} is restoring stock already" in restore(cluster, f"stock --at {at_ms} --replace --yes", code=1)
+    with pytest.raises(KafkaException, match="UNKNOWN_MEMBER_ID"):  # not retriable, or aiokafka would repeat it until the topic opens
+        commit(cluster, "counting", "stock", [5])
+
+    assert "stock is as before the restore" in ctl(cluster, f"task cancel {task_id}")
+
+    write(producer, "stock", [b"afterwards"])
+    assert [record[3] for record in read(cluster, "stock")] == [*VALUES[:300], b"since", b"afterwards"]
+    assert committed(cluster, "counting", "stock") == [301]
+    assert "stock-replaced" not in ctl(cluster, "topic list")
 
 
 def test_a_restore_outlasts_the_controller(tmp_path):

@@ -46,3 +46,10 @@ def test_a_restore_commits_decided_transactions_waits_for_disk_and_bucket_and_na
     counts = run_seed(0, "restores", scene="obstacles").counts
     assert counts["restored_with_unfinished_commit"] == 1
     assert counts["restore_done"] == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+def test_random_replacements_and_restores_of_positions_match_the_model(seed):
+    counts = run_seed(seed, "replacements").counts
+    assert [name for name in ("replaced", "replacement_cancelled", "restored_after_deletion", "group_restored", "killed") if not counts[name]] == []

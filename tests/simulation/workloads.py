@@ -22,6 +22,7 @@ from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.queues.cluster import QueueCluster
 from tests.simulation.remote.backup import Backup
 from tests.simulation.remote.history import History
+from tests.simulation.remote.replacements import Replacements
 from tests.simulation.remote.tiering import Tiering
 from tests.simulation.remote.topic_restores import TopicRestores
 from tests.simulation.scheduler import Scheduler
@@ -54,6 +55,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "backup": Backup,
     "history": History,
     "restores": TopicRestores,
+    "replacements": Replacements,
 }
 
 

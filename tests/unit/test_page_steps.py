@@ -29,8 +29,8 @@ def harmful_steps(page):
                     yield "a comment only names the machine", line
             elif block.start() < diagnosis_end and not only_reads(line[2:]):
                 yield "a runbook changes nothing before its repair", line
-            elif topic and f"topic create {topic[1]} " not in earlier:
-                yield "a page writes to and deletes only topics that it has created", line
+            elif topic and f"topic create {topic[1]} " not in earlier and f"backup restore {topic[1].removesuffix('-replaced')} " not in earlier:
+                yield "a page writes to and deletes only topics that it has created or replaced", line
             elif " group reset " in line and "--dry-run" not in line and f"{line} --dry-run" not in earlier:
                 yield "offsets are reset only after a preview", line
             earlier += f"{line} "

@@ -14,6 +14,7 @@ from itertools import chain, count
 from typing import NamedTuple, TypeVar
 
 from broker.coordinator.groups.config import GroupConfig
+from broker.coordinator.groups.consumer.epochs import EpochGroup
 from broker.coordinator.groups.deleting import Deleter
 from broker.coordinator.groups.group import GroupState
 from broker.coordinator.groups.kinds import ClassicRequests, Kinds
@@ -21,7 +22,7 @@ from broker.coordinator.groups.managed import ManagedGroups
 from broker.coordinator.groups.managed_group import ManagedGroup, Surroundings
 from broker.coordinator.groups.members import JoinDone, JoinRequest, JoinResult, Member, SyncDone, SyncResult
 from broker.coordinator.groups.membership import Membership
-from broker.coordinator.groups.offsets import CommitRequest, FetchedOffset, OffsetManager, TopicPartition
+from broker.coordinator.groups.offsets import UNSTABLE, CommitRequest, FetchedOffset, OffsetManager, TopicPartition
 from broker.coordinator.groups.rebalance import Action, GroupContext, Rebalancer, Step, SyncRequest
 from broker.coordinator.groups.records import StoredGroup, group_record
 from broker.coordinator.groups.state import GroupsState, size_of_group, size_of_member
@@ -89,6 +90,7 @@ class GroupsMachine:
         "_clock",
         "_config",
         "_deleter",
+        "_image",
         "_kinds",
         "_leadership",
         "_memory",
@@ -122,6 +124,7 @@ class GroupsMachine:
         self._config = config
         self._settings = settings or {}
         self._clock = clock
+        self._image = image
         self._memory = memory
         self._kinds = kinds or {}
         self._timers = TimerWheel(clock, 1)
@@ -372,6 +375,15 @@ class GroupsMachine:
 
         self._submit(group_id, action, failed, request_bytes=request_bytes)
 
+    def remove_members(self, group_id: str, done: Callable[[object], None], failed: Failed) -> None:
+        """Make all consumers of a group join again, so that they forget their positions and fetch the committed ones."""
+        managed, classic = self.managed.groups.get(group_id), self.rebalancer.find(group_id)
+        if isinstance(managed, EpochGroup):
+            self.managed.run(type(managed), group_id, EpochGroup.remove_all, done, failed)
+        else:
+            members = classic.members.values() if classic is not None else ()
+            self.leave(group_id, [(one.member_id, one.instance_id) for one in members], done, failed)
+
     def commit(self, request: CommitRequest, done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed, request_bytes: int = 0) -> None:
         """Commit offsets. Counts as a heartbeat of the member."""
 
@@ -389,9 +401,19 @@ class GroupsMachine:
         self.shard.submit(group_id, lambda: Outcome(None), lambda _: then(), failed, request_bytes=request_bytes)
 
     def fetch(self, group_id: str, wanted: Sequence[tuple[str, bytes, Sequence[int]]], require_stable: bool) -> list[list[FetchedOffset]]:
-        """Return applied offsets; see `after_commits`. Raises KafkaError if this coordinator may not respond."""
+        """Return applied offsets; see `after_commits`. Raises KafkaError if this coordinator may not respond.
+
+        Those of a topic that is being restored are not stable. A client that does not mind gets those of the topic that it replaces: they are
+        right if the restore is given up, and otherwise the client is removed from its group.
+        """
         self._check_serving()
-        return self.offsets.fetch(group_id, wanted, require_stable)
+        topics = self._image().topics
+        awaited = {name for name, _, _ in wanted if name in topics and topics[name].awaited}
+        of_any_id = [(name, b"" if name in awaited else topic_id, partitions) for name, topic_id, partitions in wanted]
+        found = self.offsets.fetch(group_id, of_any_id, require_stable)
+        if awaited and require_stable:
+            return [[UNSTABLE] * len(offsets) if name in awaited else offsets for (name, _, _), offsets in zip(wanted, found, strict=True)]
+        return found
 
     def fetchable(self, group_id: str) -> dict[str, list[int]]:
         """Return the partitions with committed offsets, by topic. Raises KafkaError if this coordinator may not respond."""

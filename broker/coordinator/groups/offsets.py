@@ -33,7 +33,7 @@ TopicPartition = tuple[str, int]
 
 class CommitRequest(NamedTuple):
     """`offsets`: (topic, partition) -> value to store. `version` (of OffsetCommit) selects error codes. `producer`: the offsets belong to its
-    transaction."""
+    transaction. `by_restore`: they are stored although the group has members."""
 
     group_id: str
     generation_id: int
@@ -42,6 +42,7 @@ class CommitRequest(NamedTuple):
     offsets: Mapping[TopicPartition, StoredOffset]
     version: int = FIRST_VERSION_GROUP_ID_NOT_FOUND
     producer: tuple[int, int] = NO_PRODUCER
+    by_restore: bool = False
 
     @property
     def transactional(self) -> bool:
@@ -79,7 +80,8 @@ class OffsetManager:
         `now_ms`: wall clock, used as commit timestamp for offsets without one.
         """
         check_storable(request.group_id)
-        self._check_membership(request)
+        if not request.by_restore:
+            self._check_membership(request)
         metadata_bytes_max = min(self._config.metadata_bytes_max, STRING_BYTES_MAX)
         errors: dict[TopicPartition, ErrorCode] = {}
         records: list[Write] = []

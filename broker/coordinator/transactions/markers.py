@@ -28,7 +28,7 @@ from broker.coordinator.transactions.wire import (
     encode_errors,
     encode_markers,
 )
-from broker.metadata.image import MetadataImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.leaders import LeaderTable
 from broker.partition.api import AppendResult
 from broker.settings.broker import KEEP_DELETED
@@ -98,7 +98,20 @@ class _Target(NamedTuple):
 class MarkerSender:
     """One per node. Its memory is bounded by the transactions of this node: each partition is in exactly one queue, request or retry list."""
 
-    __slots__ = ("_asking", "_backoff_ms", "_busy", "_incarnation", "_later", "_parts", "_pumping", "_queues", "_sequence", "_timer")
+    __slots__ = (
+        "_asking",
+        "_backoff_ms",
+        "_busy",
+        "_incarnation",
+        "_later",
+        "_parts",
+        "_pumping",
+        "_queues",
+        "_renamed",
+        "_renamed_in",
+        "_sequence",
+        "_timer",
+    )
 
     def __init__(self, parts: SenderParts, incarnation: int) -> None:
         self._parts = parts
@@ -111,6 +124,8 @@ class MarkerSender:
         self._backoff_ms = BACKOFF_MS_MIN
         self._timer = False
         self._pumping = False
+        self._renamed: list[TopicImage] = []
+        self._renamed_in: MetadataImage | None = None
 
     def begin(self, job: MarkerJob) -> None:
         if not job.remaining:
@@ -128,7 +143,20 @@ class MarkerSender:
             if one.topic.name == topic and 0 <= partition < len(one.topic.partitions):
                 was_open = job.transaction.started_ms <= one.deleted_ms + CLOCK_SKEW_MS
                 found.append(_Target(one.topic.partitions[partition].group_id, was_open, deleted=True))
+        for renamed in self._renamed_topics(image):
+            until_ms = renamed.former_names.get(topic)
+            was_open = until_ms is not None and job.transaction.started_ms <= until_ms + CLOCK_SKEW_MS
+            if was_open and renamed.name != topic and 0 <= partition < len(renamed.partitions):
+                found.append(_Target(renamed.partitions[partition].group_id))
         return [one for one in found if one.group not in job.served and (one.required or self._parts.leaders.leader_of(one.group)[0] >= 0)]
+
+    def _renamed_topics(self, image: MetadataImage) -> list[TopicImage]:
+        """A transaction names its partitions, and may have written to a topic that a restore has replaced since."""
+        if image is not self._renamed_in:
+            topics = (*image.topics.values(), *(one.topic for one in image.trash.values()))
+            self._renamed = [one for one in topics if one.former_names]
+            self._renamed_in = image
+        return self._renamed
 
     def _route(self, delivery: _Delivery) -> None:
         job, (topic, partition) = delivery

@@ -15,7 +15,7 @@ from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, check_finalized
 from broker.metadata.planning.assignment import BrokerLoad, check_replication_factor, place
-from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRestored, TopicTrashed
+from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRenamed, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
 from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
@@ -145,6 +145,8 @@ class Draft:
         if self._by_folded_name is not None:
             if isinstance(record, TopicCreated | TopicRestored):
                 self._by_folded_name[folded(record.name)] = record.name
+            elif isinstance(record, TopicRenamed):
+                self._by_folded_name = None
             elif isinstance(record, TopicTrashed) or (isinstance(record, TopicDeleted) and record.topic_id not in self.image.trash):
                 self._by_folded_name.pop(folded(record.name), None)
         self._view = None

@@ -19,8 +19,13 @@ FIRST_EPOCH_MAX = 1 << 30
 def retire_epochs(draft: Draft, topic: TopicImage) -> None:
     """Remember the epochs of a topic that is being deleted."""
     if is_finalized(draft.image, RELEASE_0_3):
-        highest = max(topic.first_epoch, *(draft.policy.leader_epoch(partition.group_id) for partition in topic.partitions))
-        draft.add(EpochsRetired(topic.name, topic.topic_id, (highest + UNSEEN_ELECTIONS) % FIRST_EPOCH_MAX))
+        draft.add(EpochsRetired(topic.name, topic.topic_id, next_epoch(draft, topic)))
+
+
+def next_epoch(draft: Draft, topic: TopicImage) -> int:
+    """An epoch above all that clients know of the topic."""
+    highest = max(topic.first_epoch, *(draft.policy.leader_epoch(partition.group_id) for partition in topic.partitions))
+    return (highest + UNSEEN_ELECTIONS) % FIRST_EPOCH_MAX
 
 
 def first_epoch(image: MetadataImage, name: str, topic_id: bytes) -> int:

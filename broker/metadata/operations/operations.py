@@ -22,7 +22,7 @@ from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.operations.quotas import AlterQuotas
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.operations.removal import UnregisterBroker
-from broker.metadata.operations.restores import StartRestore
+from broker.metadata.operations.restores import MarkRestoreWhole, StartRestore
 from broker.metadata.operations.tasks import BeginMoves, CancelTask, EndTask, LimitTask, StartTask
 from broker.metadata.operations.tokens import CreateToken, SetTokenExpiry
 from broker.metadata.operations.topics import ConfirmDeletion, CreatePartitions, CreateTopics, DeleteTopics, NewTopic, PartitionsSpec, TopicKey
@@ -438,6 +438,7 @@ Operation = (
     | MirrorOperation
     | ClaimPrefix
     | StartRestore
+    | MarkRestoreWhole
 )
 
 __all__ = [

@@ -1,21 +1,31 @@
-"""The operation that begins the restore of one topic (`metadata.restores`). Those of `operations.tasks` end it."""
+"""The operations that begin and advance the restore of one topic (`metadata.restores`). Those of `operations.tasks` end it."""
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+import msgspec
+
 from broker.metadata import records as r
-from broker.metadata.levels import RELEASE_0_4, check_finalized
+from broker.metadata.builder import task_record
+from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, check_finalized
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
+from broker.metadata.operations.renaming import check_replaceable, rename
 from broker.metadata.operations.topics import CreateTopics, NewTopic
 from broker.metadata.restores import AT_A_TIME, RESTORES_MAX, check_pace, running_restores
 from broker.metadata.tasks import RESTORE
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 FEATURE = "The restore of a topic"
+REPLACING = "A restore that replaces a topic"
 
 
 class StartRestore(OperationBase, frozen=True, omit_defaults=True):
-    """Create `topic`, and the task that fills it. The result's `value` is the task's id."""
+    """Create `topic`, and the task that fills it. The result's `value` is the task's id.
+
+    `keep_as`: the new name of a topic that has this name now. Without it, the name must be free.
+    """
 
     PLACES = True
 
@@ -24,6 +34,7 @@ class StartRestore(OperationBase, frozen=True, omit_defaults=True):
     what: str
     now_ms: int
     bytes_per_second: int = 0
+    keep_as: str = ""
 
     def execute(self, draft: Draft) -> OperationResult:
         check_finalized(draft.image, RELEASE_0_4, FEATURE)
@@ -32,11 +43,32 @@ class StartRestore(OperationBase, frozen=True, omit_defaults=True):
             raise KafkaError(ErrorCode.REASSIGNMENT_IN_PROGRESS, f"{RESTORES_MAX} restores are running; wait until one has ended, or cancel it.")
         if self.topic.topic_id in draft.image.topics_by_id:  # `CreateTopics` would take this for its own retry
             raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{self.topic.name}' already exists.")
+        restoration = self._make_way(draft)
         (created,) = CreateTopics((self.topic,)).execute(draft).items
         if created.error:
             raise KafkaError(ErrorCode(created.error), created.message or "")
         task_id = max(draft.image.tasks, default=0) + 1
-        draft.add(
-            r.TaskStarted(task_id, RESTORE, self.what, self.now_ms, AT_A_TIME, bytes_per_second=self.bytes_per_second, restoration=self.restoration)
-        )
+        draft.add(r.TaskStarted(task_id, RESTORE, self.what, self.now_ms, AT_A_TIME, bytes_per_second=self.bytes_per_second, restoration=restoration))
         return OperationResult(value=task_id)
+
+    def _make_way(self, draft: Draft) -> r.Restoration:
+        present = draft.image.topics.get(self.topic.name)
+        if present is None or not self.keep_as:
+            return self.restoration
+        check_finalized(draft.image, RELEASE_0_5, REPLACING)
+        check_replaceable(present)
+        rename(draft, present, self.keep_as, replaced=True)
+        return msgspec.structs.replace(self.restoration, replaced_id=present.topic_id)
+
+
+class MarkRestoreWhole(OperationBase, frozen=True, omit_defaults=True):
+    """All records are restored, and groups are about to get their positions. That overwrites the present ones, so there is no way back afterwards."""
+
+    task_id: int
+
+    def execute(self, draft: Draft) -> OperationResult:
+        task = draft.image.tasks.get(self.task_id)
+        if task is None or task.restoration is None:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"Task {self.task_id} is not running.")
+        draft.add(task_record(replace(task, restoration=msgspec.structs.replace(task.restoration, whole=True))))
+        return OperationResult()

@@ -16,6 +16,7 @@ from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.reassignments import set_target_replicas
 from broker.metadata.operations.removal import UnregisterBroker
+from broker.metadata.operations.renaming import rename
 from broker.metadata.operations.topics import DeleteTopics, TopicKey
 from broker.metadata.planning.assignment import check_manual_replicas
 from broker.metadata.restores import check_pace
@@ -130,13 +131,33 @@ def _end_restore(draft: Draft, restoration: r.Restoration, state: str, now_ms: i
     """Delete a topic that is not whole, in the entry that would otherwise open it. Returns the task's state and message."""
     topic = draft.image.topics_by_id.get(restoration.topic_id)
     if topic is None:
-        return CANCELLED, "the topic was deleted before it was whole"
+        return CANCELLED, _joined("the topic was deleted before it was whole", _give_name_back(draft, restoration))
+    if state != DONE and not restoration.whole:
+        DeleteTopics((TopicKey(topic_id=topic.topic_id),)).execute(draft)
+        return state, _joined(message, _give_name_back(draft, restoration) or f"{topic.name} was removed again")
+    # Otherwise retention would at once delete the records that have expired since the backup was made.
+    draft.add(r.ConfigChanged(RESOURCE_TOPIC, topic.name, RETENTION_PAUSE, Pause(0, now_ms).text()))
     if state == DONE:
-        # Otherwise retention would at once delete the records that have expired since the backup was made.
-        draft.add(r.ConfigChanged(RESOURCE_TOPIC, topic.name, RETENTION_PAUSE, Pause(0, now_ms).text()))
         return DONE, restoration.remarks
-    DeleteTopics((TopicKey(topic_id=topic.topic_id),)).execute(draft)
-    return state, "; ".join(filter(None, (message, f"{topic.name} was removed again")))
+    advice = f"stop them, and run kraft-ctl backup restore --group NAME --at {restoration.time_ms}"
+    return state, _joined(message, f"{topic.name} is restored and open, but groups may lack their positions: {advice}")
+
+
+def _give_name_back(draft: Draft, restoration: r.Restoration) -> str:
+    """Returns what has become of the replaced topic, or "" if there is none."""
+    kept = draft.image.topics_by_id.get(restoration.replaced_id)
+    if kept is None:
+        return ""
+    name = next(iter(kept.former_names))  # its first name, because a replaced topic is never replaced again
+    try:
+        rename(draft, kept, name, replaced=False)
+    except KafkaError:
+        return f"the replaced topic stays as {kept.name}, because another topic has taken the name {name}"
+    return f"{name} is as before the restore"
+
+
+def _joined(*clauses: str) -> str:
+    return "; ".join(filter(None, clauses))
 
 
 class BeginMoves(OperationBase, frozen=True, omit_defaults=True):

@@ -46,7 +46,8 @@ class Administration:
                 continue  # a new topic may have the name of a deleted one
             partition = self._replicas.by_id.get(group_log.group_id)
             lag = max(0, partition.high_watermark - partition.log_end_offset) if partition is not None else 0
-            yield ReplicaSize(group_log.topic, group_log.partition, group_log.size_bytes, lag)
+            topic = partition.topic if partition is not None else group_log.topic  # a renamed topic keeps its folder
+            yield ReplicaSize(topic, group_log.partition, group_log.size_bytes, lag)
 
     async def quorum(self) -> QuorumStatus:
         return await self._quorum.describe()

@@ -14,6 +14,7 @@ from broker.metadata.operations.controller import sleep
 from broker.metadata.tasks import DONE, FAILED
 from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.mirrors import MirrorRequests
+from broker.node.administration.part_restore import PartRestores
 from broker.node.administration.remote import RemoteRequests
 from broker.node.administration.topic_restore import RestoreRequests
 from broker.node.administration.transfers import Transfers
@@ -51,6 +52,7 @@ class Operations:
         self.upgrade = Upgrade(base, health, self._check_current)
         self.remote = RemoteRequests(base, progress, self._check_current)
         self.restores = RestoreRequests(base, self._current_member)
+        self.part_restores = PartRestores(base, self._current_member)
         self.users = Users(base)
         self.mirrors = MirrorRequests(base, health, lambda: self._member().mirrors)
         self.deleted_topics = DeletedTopics(base, health)

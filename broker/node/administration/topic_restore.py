@@ -2,31 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
-from broker.backup.archive import BackupError, Damaged, moment
+from broker.backup.archive import Archive, Damaged, moment
 from broker.backup.restore.cluster.adapting import saved_settings
-from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with
+from broker.backup.restore.positions.saved import SavedGroup, SavedGroups, groups_of_topic
+from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with, topic_in
 from broker.backup.restore.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
-from broker.metadata.levels import RELEASE_0_4, is_finalized, not_finalized_text
-from broker.metadata.operations.restores import FEATURE, StartRestore
+from broker.metadata.image import TopicImage
+from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, is_finalized, not_finalized_text
+from broker.metadata.operations.renaming import check_replaceable
+from broker.metadata.operations.restores import FEATURE, REPLACING, StartRestore
 from broker.metadata.operations.topics import NewTopic
 from broker.metadata.records import Restoration
 from broker.metadata.restores import running_restores
 from broker.metadata.topic_names import check_topic_name
+from broker.node.administration.backup_reading import accept_gaps, read_backup
 from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
+from broker.node.administration.replacing import name_for_replaced, preview
 from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.refused import Refused
-from broker.remote.bucket import BucketError, Readable
+from broker.remote.bucket import Readable
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 Json = Mapping[str, Any]
-_T = TypeVar("_T")
+
+MANIFESTS_AT_A_TIME = 4
+OFFSETS_SHOWN = 8
+SCHEMAS_TOPIC = "_schemas"
 
 
 class RestoreRequests:
@@ -38,7 +47,7 @@ class RestoreRequests:
 
     async def topics(self, at_ms: int) -> Json:
         """The topics of the newest backup at or before a time."""
-        manifest, image = await self._read(partial(backup_at, at_ms))
+        manifest, image = await read_backup(self._member(), partial(backup_at, at_ms))
         present = self._base.image().topics
         rows = []
         for name, topic in sorted(image.topics.items()):
@@ -47,48 +56,96 @@ class RestoreRequests:
                 rows.append({"topic": name, "partitions": len(topic.partitions), "offsets": offsets, "exists": name in present})
         return {"number": manifest.number, "time_ms": manifest.time_ms, "topics": rows}
 
+    async def backups_with(self, topic: str) -> Json:
+        """The kept backups that have a topic, oldest first. `topic_id` tells topics of the same name apart."""
+        numbers = await read_backup(self._member(), lambda bucket: [(one.number, one.time_ms) for one in Archive(bucket).backups()])
+        rows: list[Json | None] = []
+        for start in range(0, len(numbers), MANIFESTS_AT_A_TIME):
+            some = numbers[start : start + MANIFESTS_AT_A_TIME]
+            rows += await asyncio.gather(*(read_backup(self._member(), partial(_backup_row, topic, *one)) for one in some))
+        return {"topic": topic, "backups": list(filter(None, rows))}
+
     async def start(
-        self, topic: str, name: str | None = None, at_ms: int | None = None, bytes_per_second: int = 0, allow_stale: bool = False
+        self,
+        topic: str,
+        name: str | None = None,
+        at_ms: int | None = None,
+        bytes_per_second: int = 0,
+        allow_stale: bool = False,
+        replace: bool = False,
+        keep_as: str | None = None,
+        dry_run: bool = False,
     ) -> Json:
-        """Restore `topic` under `name`, or else under its own. Returns when the task exists."""
+        """Restore `topic` under `name`, or else under its own. Returns when the task exists, or for a `dry_run` with the `changes` instead.
+
+        `replace`: a topic that has the name is renamed, to `keep_as` if that is given.
+        """
         name = topic if name is None else name
-        self._check_possible(topic, name)
+        if replace and name != topic:
+            raise Refused("invalid_request", "a topic can only replace one of its own name", "leave out --as; --keep-as names the replaced topic")
+        if keep_as is not None and not replace:
+            raise Refused("invalid_request", "--keep-as names the topic that is replaced", "add --replace, or leave it out")
+        keep_as = (keep_as or name_for_replaced(name, self._base.image())) if replace else ""
+        self._check_possible(topic, name, keep_as)
         found = await self._find(topic, at_ms)
         manifest, image = found
         saved = SavedTopic.of(manifest, image, image.topics[topic])
+        groups, gaps = await self._groups(found, saved.topic, name)
         definition = self._define(found, saved)
-        remarks = [*_stale_remarks(saved, manifest.time_ms, allow_stale), *definition.remarks]
+        present = self._base.image().topics.get(name) if replace else None
+        is_finalized_now = is_finalized(self._base.image(), RELEASE_0_5)
+        remarks = [
+            *accept_gaps([*_older_partitions(saved, manifest.time_ms), *gaps], allow_stale),
+            *_replacing_remarks(present, keep_as),
+            *_group_remarks(groups, is_finalized_now),
+            *definition.remarks,
+        ]
         if at_ms is None and has_predecessor(image, saved.topic):
             remarks.append(f"an earlier topic {topic} was deleted, and this is the one created since; for the earlier one, add --at with a time")
-
-        partitions = len(saved.topic.partitions)
-        new = NewTopic(name, partitions, definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
-        restoration = Restoration(new.topic_id, saved.topic.topic_id, manifest.number, manifest.time_ms, saved.offsets, "; ".join(remarks))
-        what = f"restore {topic}{'' if name == topic else f' as {name}'} from the backup of {moment(manifest.time_ms)}"
-        task_id = await self._submit(StartRestore(new, restoration, what, self._base.wall_time_ms(), bytes_per_second))
-        return {
-            "task": str(task_id),
+        answer = {
             "topic": topic,
             "name": name,
             "backup_number": manifest.number,
             "backup_time_ms": manifest.time_ms,
-            "partitions": partitions,
+            "partitions": len(saved.topic.partitions),
             "offsets": saved.offsets,
             "remarks": remarks,
+            "kept_as": keep_as if present is not None else None,
         }
+        if dry_run:
+            changes = await preview(present, saved, definition.configs, groups if is_finalized_now else [], self._member().positions)
+            return {**answer, "changes": changes}
 
-    def _check_possible(self, topic: str, name: str) -> None:
+        new = NewTopic(name, len(saved.topic.partitions), definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
+        positions = is_finalized_now and (bool(groups) or replace)
+        restoration = Restoration(new.topic_id, saved.topic.topic_id, manifest.number, manifest.time_ms, saved.offsets, "; ".join(remarks), positions)
+        what = f"restore {topic}{'' if name == topic else f' as {name}'} from the backup of {moment(manifest.time_ms)}"
+        operation = StartRestore(new, restoration, what, self._base.wall_time_ms(), bytes_per_second, keep_as if present is not None else "")
+        return {"task": str(await self._submit(operation)), **answer}
+
+    def _check_possible(self, topic: str, name: str, keep_as: str) -> None:
         self._member()
-        if not is_finalized(self._base.image(), RELEASE_0_4):
-            raise Refused("older_version", not_finalized_text(RELEASE_0_4, FEATURE), "see docs/operations/upgrade.md")
-        for one in (topic, name):
+        image = self._base.image()
+        level, feature = (RELEASE_0_5, REPLACING) if keep_as else (RELEASE_0_4, FEATURE)
+        if not is_finalized(image, level):
+            raise Refused("older_version", not_finalized_text(level, feature), "see docs/operations/upgrade.md")
+        for one in (topic, name, keep_as or name):
             if one in INTERNAL_TOPICS:
                 raise Refused("invalid_request", f"{one} is an internal topic", "only a restore of the whole cluster brings it back")
             try:
                 check_topic_name(one)
             except KafkaError as error:
                 raise Refused("invalid_request", error.message, "correct the name") from error
-        self._check_free(name)
+        present = image.topics.get(name)
+        if not keep_as or present is None or present.restoring:
+            self._check_free(name)
+            return
+        if keep_as in image.topics:
+            raise Refused("topic_exists", f"topic {keep_as} exists", "choose another name for the replaced topic (--keep-as)")
+        try:
+            check_replaceable(present)
+        except KafkaError as error:
+            raise Refused("invalid_request", error.message, "restore it under another name (--as)") from error
 
     def _check_free(self, name: str) -> None:
         image = self._base.image()
@@ -98,33 +155,24 @@ class RestoreRequests:
         for task_id, restoration in running_restores(image).items():
             if restoration.topic_id == present.topic_id:
                 raise Refused("topic_exists", f"task {task_id} is restoring {name} already", "wait for it, cancel it, or choose another name")
-        advice = "choose another name (--as), or stop its clients and delete it first"
+        advice = "choose another name (--as), or add --replace, which keeps the present topic under another name"
         raise Refused("topic_exists", f"topic {name} exists, and a restore overwrites nothing", advice)
 
     async def _find(self, topic: str, at_ms: int | None) -> Found:
         if at_ms is None:
-            newest = await self._read(partial(newest_with, topic))
+            newest = await read_backup(self._member(), partial(newest_with, topic))
             if newest is None:
                 raise Refused("not_found", f"no kept backup has a topic {topic}", "check its name, and see kraft-ctl backup list")
             return newest
-        found = await self._read(partial(backup_at, at_ms))
+        found = await read_backup(self._member(), partial(backup_at, at_ms))
         if topic not in found.image.topics:
             reason = f"the newest backup at or before that time, of {moment(found.manifest.time_ms)}, has no topic {topic}"
             raise Refused("not_found", reason, "choose another time, or leave it out for the newest backup that has the topic")
         return found
 
-    async def _read(self, work: Callable[[Readable], _T]) -> _T:
-        store = self._member().remote.backup_store
-        if not store.url:
-            raise Refused("no_bucket", "this node has no remote.url, so there are no backups", "see docs/operations/backup.md")
-        try:
-            return await store.read(work)
-        except Damaged as error:
-            raise Refused("damaged", str(error), "or choose an earlier time") from error
-        except BackupError as error:
-            raise Refused("not_found", str(error), "see kraft-ctl backup list") from error
-        except BucketError as error:
-            raise Refused("no_bucket", str(error), "try again, or run chronik-server config check") from error
+    async def _groups(self, found: Found, topic: TopicImage, name: str) -> SavedGroups:
+        """Under another name it is a copy to look at, which no group reads."""
+        return await read_backup(self._member(), partial(groups_of_topic, found, topic)) if name == topic.name else SavedGroups([], [])
 
     def _define(self, found: Found, saved: SavedTopic) -> Definition:
         """A backup of 0.3.0 lacks the settings of its nodes. Most likely they were today's."""
@@ -142,11 +190,43 @@ class RestoreRequests:
         return result.value
 
 
-def _stale_remarks(saved: SavedTopic, time_ms: int, allowed: bool) -> list[str]:
+def _backup_row(topic: str, number: int, time_ms: int, bucket: Readable) -> Json | None:
+    row = {"number": number, "time_ms": time_ms, "topic_id": None, "partitions": None, "offsets": None}
+    try:
+        saved = topic_in(number, topic, bucket)
+    except Damaged:
+        return {**row, "problem": "its manifest is damaged"}
+    if saved is None:
+        return None
+    problem = "a partition had no leader" if saved.older else ""
+    return {**row, "topic_id": saved.topic.topic_id.hex(), "partitions": len(saved.topic.partitions), "offsets": saved.offsets, "problem": problem}
+
+
+def _older_partitions(saved: SavedTopic, time_ms: int) -> list[str]:
     if not saved.older:
         return []
     names = named([f"{saved.topic.name}-{number}" for number in saved.older])
-    text = f"the backup of {moment(time_ms)} lacks the newest records of {names}, for which no leader had answered"
-    if not allowed:
-        raise Refused("stale", text, "choose another time, or accept this with --allow-stale")
-    return [text]
+    return [f"the backup of {moment(time_ms)} lacks the newest records of {names}, for which no leader had answered"]
+
+
+def _replacing_remarks(present: TopicImage | None, keep_as: str) -> list[str]:
+    if present is None:
+        return []
+    remarks = [f"the replaced topic is kept as {keep_as}"]
+    if present.name == SCHEMAS_TOPIC:
+        remarks.append("the ids of schemas that were registered since are given out again, which --subject avoids")
+    return remarks
+
+
+def _group_remarks(groups: Sequence[SavedGroup], have_positions: bool) -> list[str]:
+    if not groups:
+        return []
+    if have_positions:
+        return [f"these groups get their positions of that time: {named([one.name for one in groups])}"]
+    return [f"these groups get no positions, because the upgrade is not finalized: {named(list(map(_with_offsets, groups)))}"]
+
+
+def _with_offsets(group: SavedGroup) -> str:
+    offsets = [f"{number}:{committed.offset}" for (_, number), committed in group.offsets.items()]
+    more = " …" if len(offsets) > OFFSETS_SHOWN else ""
+    return f"{group.name} (had {' '.join(offsets[:OFFSETS_SHOWN])}{more})" if offsets else group.name

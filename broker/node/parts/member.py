@@ -27,6 +27,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.clock_reader import ClockReader
 from broker.node.parts.consumer_lag import ConsumerLag, GroupLags
 from broker.node.parts.events import NodeEvents
+from broker.node.parts.positions import GroupPositions
 from broker.node.parts.remote import Remote
 from broker.node.parts.tracing import Tracing
 from broker.partition.config import TopicConfig
@@ -147,6 +148,8 @@ class Member:
         self.mirrors = Mirrors(self._mirror_context(base, ends))
         self._backups = self._make_backups(base) if config.remote.url else None
         self.tiering = Tiering(self._tier_context(base, short_of_disk), self.remote.tier_store, self.remote.cache)
+        peers = Peers(base.node_id, base.leaders, base.links)
+        self.positions = GroupPositions(self.coordination, self.shares.table, self.replicas.by_id, base.image, peers)
         self.restores = self._restores(base, short_of_disk)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
@@ -233,7 +236,7 @@ class Member:
         context = RestoreContext(
             base.clock, base.image, self.replicas.by_id, self.remote.cache.requests, base.tasks.spawn, self._has_room, short_of_disk
         )
-        peers = RestorePeers(base.node_id, base.links, base.controller, lambda: alive_nodes(self.driver), self._controls)
+        peers = RestorePeers(base.node_id, base.links, base.controller, lambda: alive_nodes(self.driver), self._controls, self.positions)
         return TopicRestores(context, peers, base.wall_time_ms)
 
     def _mirror_context(self, base: NodeBase, ends: PartitionEnds) -> MirrorContext:

@@ -2,11 +2,13 @@
 
 from typing import Annotated, Any
 
+import msgspec
 from fastapi import APIRouter, Query, Response
 
 from chronik._kafka.security.acls import Operation
-from gateway.registry import deletion
-from gateway.registry.errors import Code, RegistryError
+from gateway.registry import deletion, restoring
+from gateway.registry.errors import Code, RegistryError, invalid_schema
+from gateway.registry.formats.api import check_depth
 from gateway.registry.routes.arguments import Body, DeletedOnly, Page, Prefix, Subject, User, Version, requested_schema, shown, text_of
 from gateway.registry.schema import LATEST
 
@@ -38,6 +40,25 @@ def look_up(user: User, name: Subject, body: Body, normalize: bool = False, dele
 def delete_subject(user: User, name: Subject, permanent: bool = False) -> Any:
     user.check(Operation.DELETE, name)
     return user.write(lambda state: deletion.delete_subject(state, name, permanent))
+
+
+@routes.post("/subjects/{subject}/restore")
+def restore_subject(user: User, name: Subject, body: Body, dry_run: Annotated[bool, Query(alias="dryRun")] = False) -> Any:
+    """For `kraft-ctl backup restore --subject`. Like an import it chooses ids, so it needs the right to the whole registry."""
+    user.check(Operation.ALTER_CONFIGS, None)
+    check_depth(body)
+    try:
+        saved = msgspec.convert(body, restoring.SavedSubject)
+    except msgspec.ValidationError as error:
+        raise invalid_schema(f'{error}; send {{"versions": [...]}}') from None
+    if not all(one.subject and one.id >= 0 and one.version > 0 for one in saved.versions):
+        raise invalid_schema("each version needs its subject, its number and its id")
+    for subject in sorted({name, *(one.subject for one in saved.versions)}):
+        user.check(Operation.WRITE, subject)
+    if not dry_run:
+        return user.write(lambda state: restoring.restore(state, name, saved))
+    with user.store.reading() as state:
+        return restoring.restore(state, name, saved)[1]
 
 
 @routes.get("/subjects/{subject}/metadata")

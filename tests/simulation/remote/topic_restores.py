@@ -74,8 +74,8 @@ class Expected:
 class TopicRestores(BucketCluster):
     """`model`: by the name of a restored topic. `acknowledged`: the end of each producer's records at some times."""
 
-    def __init__(self, seed, scene="steps"):
-        super().__init__(seed, scene, spare=False, failure_rate=0.02, backup_interval_ms=1_500, keep_ms=KEEP_MS)
+    def __init__(self, seed, scene="steps", keep_ms=KEEP_MS):
+        super().__init__(seed, scene, spare=False, failure_rate=0.02, backup_interval_ms=1_500, keep_ms=keep_ms)
         self.archive = Archive(self.bucket.without_faults())
         self.model = {}
         self.producers = []

@@ -7,7 +7,7 @@ import pytest
 from broker.metadata import records as r
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import RELEASE_0_3, RELEASE_0_4
+from broker.metadata.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.operations import (
     CancelTask,
@@ -21,7 +21,7 @@ from broker.metadata.operations.operations import (
     StartTask,
     TopicKey,
 )
-from broker.metadata.operations.restores import StartRestore
+from broker.metadata.operations.restores import MarkRestoreWhole, StartRestore
 from broker.metadata.restores import RESTORES_MAX, backups_in_use, without_restoring
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, REBALANCE, running_task
 from broker.settings.pause import RETENTION_PAUSE
@@ -36,14 +36,14 @@ def built(records):
 
 
 def new_draft(level=RELEASE_0_4):
-    image = built([r.BrokerRegistered(1, "host", 9092, "host:9093", feature_level=RELEASE_0_4), r.FeatureLevelRaised(level)])
+    image = built([r.BrokerRegistered(1, "host", 9092, "host:9093", feature_level=RELEASE_0_5), r.FeatureLevelRaised(level)])
     return Draft(image, ControllerPolicy(keep_deleted_ms=lambda: 3_600_000))
 
 
-def start(draft, name="orders", number=7):
+def start(draft, name="orders", number=7, keep_as=""):
     topic_id = bytes([number]) * 16
     restoration = r.Restoration(topic_id, bytes(16), number, 1_000, 50, "a remark")
-    return StartRestore(NewTopic(name, 2, 1, topic_id=topic_id), restoration, f"restore {name}", 2_000).execute(draft).value
+    return StartRestore(NewTopic(name, 2, 1, topic_id=topic_id), restoration, f"restore {name}", 2_000, keep_as=keep_as).execute(draft).value
 
 
 def test_the_topic_opens_when_its_task_is_done_and_ages_from_then_on():
@@ -118,3 +118,69 @@ def test_the_restore_and_the_pause_of_a_topic_wait_for_finalize():
     (item,) = CreateTopics((NewTopic("orders", configs={RETENTION_PAUSE: "0-5"}, topic_id=b"n" * 16),)).execute(draft).items
     assert "kraft-ctl upgrade finalize" in item.message
     assert draft.records == []
+
+
+OLD, RESTORED = b"o" * 16, bytes([7]) * 16
+
+
+def replacing(level=RELEASE_0_5, keep_as="kept"):
+    draft = new_draft(level)
+    CreateTopics((NewTopic("orders", 1, 1, topic_id=OLD), NewTopic("a.b", 1, 1, topic_id=b"a" * 16))).execute(draft)
+    start(draft, keep_as=keep_as)
+    return draft
+
+
+def names(image):
+    assert built(image_records(image)) == replace(image, version=0)
+    return {name: (topic.topic_id, topic.replaced) for name, topic in image.topics.items() if name != "a.b"}
+
+
+def test_a_replaced_topic_is_kept_and_the_epochs_of_its_name_never_fall():
+    draft = replacing()
+    assert names(without_restoring(draft.image)) == {"orders": (OLD, False)}
+    EndTask(1, DONE, 3_000).execute(draft)
+    assert names(draft.image) == {"orders": (RESTORED, False), "kept": (OLD, True)}
+    assert 0 < draft.image.topics["kept"].first_epoch < draft.image.topics["orders"].first_epoch
+    with pytest.raises(KafkaError, match="was replaced itself"):
+        start(draft, "kept", 8, keep_as="again")
+    DeleteTopics((TopicKey("kept"),)).execute(draft)
+    assert names(draft.image) == {"orders": (RESTORED, False)}
+
+
+@pytest.mark.parametrize("end", [CancelTask(1, 3_000), EndTask(1, FAILED, 3_000, "lost")])
+def test_a_replacement_that_is_given_up_returns_the_name_until_positions_are_set(end):
+    draft = replacing()
+    epoch = draft.image.topics["orders"].first_epoch
+    end.execute(draft)
+    assert names(draft.image) == {"orders": (OLD, False)}
+    assert draft.image.topics["orders"].first_epoch > epoch
+    start(draft, number=8, keep_as="second")
+    CancelTask(2, 4_000).execute(draft)
+    assert names(draft.image) == {"orders": (OLD, False)}
+
+    draft = replacing()
+    MarkRestoreWhole(1).execute(draft)
+    assert names(without_restoring(draft.image)) == {"kept": (OLD, True)}
+    end.execute(draft)
+    assert names(draft.image) == {"orders": (RESTORED, False), "kept": (OLD, True)}
+    assert not draft.image.topics["orders"].restoring
+    assert draft.image.tasks[1].state != DONE
+    assert "groups may lack their positions" in draft.image.tasks[1].message
+
+
+def test_a_replaced_topic_stays_if_another_has_taken_its_name():
+    draft = replacing()
+    DeleteTopics((TopicKey("orders"),)).execute(draft)
+    CreateTopics((NewTopic("orders", topic_id=b"n" * 16),)).execute(draft)
+    CancelTask(1, 3_000).execute(draft)
+    assert names(draft.image) == {"orders": (b"n" * 16, False), "kept": (OLD, True)}
+    assert "stays as kept" in draft.image.tasks[1].message
+
+
+@pytest.mark.parametrize(
+    ("level", "keep_as", "text"),
+    [(RELEASE_0_4, "kept", "upgrade finalize"), (RELEASE_0_5, "a_b", "collides"), (RELEASE_0_5, "orders", "already exists")],
+)
+def test_what_a_replacement_refuses(level, keep_as, text):
+    with pytest.raises(KafkaError, match=text):
+        replacing(level, keep_as)

@@ -77,13 +77,28 @@ def has_predecessor(image: MetadataImage, topic: TopicImage) -> bool:
 
 
 def read_saved(restoration: Restoration, bucket: Readable) -> SavedTopic:
-    """The topic that a running restore reads. Raises Damaged if its backup is gone, and BucketError."""
+    """The topic that a running restore reads. Raises like `backup_of`."""
+    manifest, image = backup_of(restoration, bucket)
+    return SavedTopic.of(manifest, image, image.topics_by_id[restoration.source_id])
+
+
+def backup_of(restoration: Restoration, bucket: Readable) -> Found:
+    """The backup that a running restore reads. Raises Damaged if its backup is gone, and BucketError."""
     try:
         manifest = Archive(bucket).manifest(restoration.number)
     except MissingObject as error:
         raise Damaged(str(error)) from error
-    image = _found(manifest).image
-    topic = image.topics_by_id.get(restoration.source_id)
-    if topic is None or manifest.time_ms != restoration.time_ms:
+    found = _found(manifest)
+    if restoration.source_id not in found.image.topics_by_id or manifest.time_ms != restoration.time_ms:
         raise Damaged(f"backup {restoration.number} is another one than at the start; remote.url must be the same storage on all nodes")
-    return SavedTopic.of(manifest, image, topic)
+    return found
+
+
+def topic_in(number: int, name: str, bucket: Readable) -> SavedTopic | None:
+    """None if the backup lacks the topic, or was collected just now. Raises Damaged."""
+    try:
+        manifest = Archive(bucket).manifest(number)
+    except MissingObject:
+        return None
+    image = saved_image(manifest) if name.encode() in manifest.metadata else MetadataImage()
+    return SavedTopic.of(manifest, image, image.topics[name]) if name in image.topics else None

@@ -1,4 +1,5 @@
-"""The restores of topics on one node: fills the partitions that it leads, and as controller ends each task when all leaders are done.
+"""The restores of topics on one node: fills the partitions that it leads, and as controller ends each task when all leaders are done, and
+the groups have their positions.
 
 Keeps nothing that a successor needs. The task is in `__meta`, and the progress of a partition is the end of its log. Loop thread only.
 """
@@ -13,20 +14,26 @@ from typing import NamedTuple
 
 import msgspec
 
-from broker.backup.restore.topic.running import NodeRestore, Report, RestoreContext
+from broker.backup.archive import BackupError
+from broker.backup.restore.positions.returning import Groups, ReturningPositions
+from broker.backup.restore.topic.running import RETRY_MS, NodeRestore, Report, RestoreContext
 from broker.io.links import Links
 from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS, Controller
 from broker.metadata.operations.operations import EndTask
+from broker.metadata.operations.restores import MarkRestoreWhole
+from broker.metadata.records import Restoration
 from broker.metadata.restores import running_restores
 from broker.metadata.tasks import CANCELLED, DONE, FAILED
+from broker.remote.bucket import BucketError
 from chronik._kafka.errors import KafkaError
 
 log = logging.getLogger("chronik_cluster")
 
 METHOD_REPORT = "restore.report"
 CALL_TIMEOUT_MS = 3_000
+FAILURES_SHOWN = 10
 
 
 class Standing(NamedTuple):
@@ -44,6 +51,7 @@ class RestorePeers(NamedTuple):
     controller: Controller
     alive: Callable[[], Collection[int]]
     controls: Callable[[], bool]
+    groups: Groups
 
 
 class TopicRestores:
@@ -54,6 +62,7 @@ class TopicRestores:
         self._peers = peers
         self._wall_time_ms = wall_time_ms
         self._running: dict[int, NodeRestore] = {}
+        self._returning: dict[int, ReturningPositions] = {}
         self._watching = OneAtATime(context.spawn)
         self.standings: dict[int, Standing] = {}
         peers.links.serve(METHOD_REPORT, self._serve_report)
@@ -66,30 +75,56 @@ class TopicRestores:
             restore.run()
         watched = running if self._peers.controls() else {}
         self.standings = {task_id: standing for task_id, standing in self.standings.items() if task_id in watched}
+        self._returning = {task_id: one for task_id, one in self._returning.items() if task_id in watched}
         for task_id, restoration in watched.items():
-            self._watching.maybe_start(partial(self._watch, task_id, restoration.topic_id), key=task_id)
+            self._watching.maybe_start(partial(self._watch, task_id, restoration), key=task_id)
 
-    async def _watch(self, task_id: int, topic_id: bytes) -> None:
-        topic = self._context.image().topics_by_id.get(topic_id)
+    async def _watch(self, task_id: int, restoration: Restoration) -> None:
+        topic = self._context.image().topics_by_id.get(restoration.topic_id)
         if topic is None:
             await self._end(task_id, CANCELLED)
+            return
+        if restoration.whole:
+            await self._return_positions(task_id, restoration, topic)
             return
         reports = await asyncio.gather(*(self._ask(node, task_id) for node in sorted(self._peers.alive())))
         failures = [report.failure for report in reports if report.failure]
         whole = {number for report in reports for number in report.whole}
         if failures:
             await self._end(task_id, FAILED, failures[0])
-        elif len(whole) == len(topic.partitions):
-            await self._end(task_id, DONE)
-        else:
+        elif len(whole) < len(topic.partitions):
             self._note(task_id, topic, reports)
+        elif restoration.positions:
+            await self._mark_whole(task_id)
+        else:
+            await self._end(task_id, DONE)
+
+    async def _mark_whole(self, task_id: int) -> None:
+        try:
+            await self._peers.controller.submit(MarkRestoreWhole(task_id), INTERNAL_TIMEOUT_MS)
+        except KafkaError as error:  # as in `_end`
+            log.info("Task %d does not go on to the positions of groups: %s", task_id, error.message)
+
+    async def _return_positions(self, task_id: int, restoration: Restoration, topic: TopicImage) -> None:
+        returning = self._returning.setdefault(task_id, ReturningPositions(restoration, self._context.requests, self._peers.groups))
+        self.standings.setdefault(task_id, Standing(restoration.offsets))
+        try:
+            failures = await returning.run(topic)
+        except (KafkaError, BackupError, BucketError) as error:
+            self._show(task_id, topic, restoration.offsets, [error.message if isinstance(error, KafkaError) else str(error)])
+            await asyncio.sleep(RETRY_MS / 1000)
+            return
+        await self._end(task_id, FAILED if failures else DONE, "; ".join(failures[:FAILURES_SHOWN]))
 
     def _note(self, task_id: int, topic: TopicImage, reports: list[Report]) -> None:
         done = {number: offsets for report in reports for number, offsets in report.done.items()}
         notes = [report.obstacle for report in reports if report.obstacle]
         notes += _without_leader(topic, done)
+        self._show(task_id, topic, sum(done.values()), notes)
+
+    def _show(self, task_id: int, topic: TopicImage, done: int, notes: list[str]) -> None:
         before = self.standings.get(task_id, Standing())
-        standing = Standing(max(before.done, sum(done.values())), f"waiting: {notes[0]}" if notes else "")
+        standing = Standing(max(before.done, done), f"waiting: {notes[0]}" if notes else "")
         if standing.note and standing.note != before.note:
             log.info("Task %d, the restore of %s, is %s", task_id, topic.name, standing.note)
         self.standings[task_id] = standing

@@ -52,6 +52,10 @@ class EpochGroup(ManagedGroup, Generic[M]):
     def _check_held(self, member: M, epoch: int, offsets: Mapping[tuple[str, int], StoredOffset]) -> None:
         """Raise KafkaError unless the member has held these partitions from `epoch` until now (KIP-1251)."""
 
+    def remove_all(self) -> None:
+        for member in list(self.members.values()):
+            self.remove(member)
+
     def _is_replaceable(self, static: M) -> bool:
         return bool(static.current.epoch == STATIC_LEAVE_EPOCH)
 

@@ -7,11 +7,12 @@ each topic, and is computed at each heartbeat.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, StoredRecord, Surroundings
+from broker.coordinator.groups.records import ManagedKey, managed_record
 from broker.coordinator.groups.share.member import Assignment, ShareMember, Subscription
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
@@ -251,10 +252,22 @@ class ShareGroup(ManagedGroup):
         self.write(_TOPICS, None, value)
 
     def _load_topics(self, value: Reader) -> None:
-        value.count()
-        for _ in range(value.count()):
-            topic_id = value.uuid()
-            self.topics[topic_id] = value.text(), len(value.int32s())
-            reset = value.tags().get(_RESET_TAG)
+        for topic_id, name, partitions, reset in _read_topics(value):
+            self.topics[topic_id] = name, partitions
             if reset is not None:
                 self.reset_here[topic_id] = frozenset(Reader(reset, flexible=True).int32s())
+
+
+def _read_topics(value: Reader) -> Iterator[tuple[bytes, str, int, bytes | None]]:
+    value.count()
+    for _ in range(value.count()):
+        yield value.uuid(), value.text(), len(value.int32s()), value.tags().get(_RESET_TAG)
+
+
+def stored_topics(group_id: str, records: Mapping[bytes, bytes]) -> dict[bytes, int]:
+    """`ShareGroup.topics` without their names, from the records of a managed group. Empty for a group of another kind."""
+    value = records.get(managed_record(ManagedKey(_TOPICS, group_id, None), None).key)
+    if value is None:
+        return {}
+    after_version = Reader(value, 2, flexible=True)
+    return {topic_id: partitions for topic_id, _, partitions, _ in _read_topics(after_version)}

@@ -1,0 +1,80 @@
+"""The last stage of a topic's restore, on the controller: its groups get their saved positions while it is still closed. Loop thread only.
+
+Coordinators refuse commits for a closed topic, and the members of its groups are removed after the positions are stored. So no consumer that was left
+running overwrites a restored position, and each fetches it when it joins again. Every step may be repeated, also by the next controller.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+from typing import Protocol
+
+from broker.backup.archive import Damaged
+from broker.backup.restore.positions.saved import SavedGroup, SavedGroups, groups_of_topic, read_queues
+from broker.backup.restore.topic.choosing import backup_of
+from broker.metadata.image import TopicImage
+from broker.metadata.records import Restoration
+from broker.remote.bucket import Readable
+from broker.remote.requests import Requests
+from chronik._kafka.errors import ErrorCode, KafkaError
+
+REJOIN_S = 6.0
+"""Removed members notice it at their next heartbeat, by default within 3 or 5 s. Until then they would read from their old positions."""
+LASTING = {
+    ErrorCode.GROUP_ID_NOT_FOUND,
+    ErrorCode.INVALID_REQUEST,
+    ErrorCode.MESSAGE_TOO_LARGE,
+    ErrorCode.OFFSET_METADATA_TOO_LARGE,
+    ErrorCode.POLICY_VIOLATION,
+}
+"""Refusals that no retry ends: the group is of another kind now, or a limit is reached."""
+
+
+class Groups(Protocol):
+    """The groups of the running cluster. Implemented by `broker.node.parts.positions`. The methods raise KafkaError."""
+
+    async def store(self, group: SavedGroup, topics: Mapping[str, TopicImage], restoring: bool) -> None: ...
+
+    async def remove_members(self, topic: str) -> int: ...
+
+
+class ReturningPositions:
+    """For one task. It reads the backup once, and remembers the groups that are done."""
+
+    def __init__(self, restoration: Restoration, requests: Requests, groups: Groups) -> None:
+        self._restoration = restoration
+        self._requests = requests
+        self._groups = groups
+        self._left: list[SavedGroup] | None = None
+        self._failures: list[str] = []
+
+    async def run(self, topic: TopicImage) -> list[str]:
+        """Returns why groups lack their positions. After KafkaError, BackupError or BucketError it can be called again."""
+        if self._left is None:
+            self._left, self._failures = await self._requests.call(partial(_read, self._restoration))
+        while self._left:
+            group = self._left[-1]
+            try:
+                await self._groups.store(group, {topic.name: topic}, restoring=True)
+            except KafkaError as error:
+                if error.code not in LASTING:
+                    raise KafkaError(error.code, f"group {group.name} has not got its positions yet: {error.message}") from error
+                self._failures.append(f"group {group.name} has refused its positions: {error.message}")
+            self._left.pop()
+        if await self._groups.remove_members(topic.name):
+            await asyncio.sleep(REJOIN_S)
+        return self._failures
+
+
+def _read(restoration: Restoration, bucket: Readable) -> SavedGroups:
+    """Gaps that the operator has accepted at the start are no failures."""
+    saved = SavedGroups([], [])
+    try:
+        found = backup_of(restoration, bucket)
+        saved = groups_of_topic(found, found.image.topics_by_id[restoration.source_id], bucket)
+        read_queues(found, saved.groups, bucket)
+    except Damaged as error:
+        saved.gaps.append(f"positions are lost: {error}")
+    return SavedGroups(saved.groups, [gap for gap in saved.gaps if gap not in restoration.remarks])
