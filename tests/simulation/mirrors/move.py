@@ -13,7 +13,7 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker, marker_batch
 from chronik._kafka.records.reader import Record
 from tests.simulation.invariants import Broken
-from tests.simulation.mirrors.source import GROUP, TOPIC, SimSource, SourceLog
+from tests.simulation.mirrors.source import FIRST_EPOCH, GROUP, TOPIC, SimSource, SourceLog
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import WholeCluster
 from tests.simulation.whole.process import WALL_MS
@@ -109,7 +109,7 @@ class Move:
         while data := b"".join(self.cluster._read_at(reader, offset).chunks):
             while data:
                 base_offset, size, last_offset = walk_header(data, 0)
-                assert int.from_bytes(data[12:16], "big", signed=True) < 1000, "a leader epoch of the source"
+                assert int.from_bytes(data[12:16], "big", signed=True) < FIRST_EPOCH, "a leader epoch of the source"
                 found += [(base_offset, data[16:size])] if size > 61 else []
                 data, offset = data[size:], last_offset + 1
         return found

@@ -19,6 +19,8 @@ from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.protocol.headers import decode_request_header
 
 TOPIC, GROUP = "copied", "readers"
+FIRST_EPOCH = 1_000_000
+"""Far above any term of the copy, although those jump after restarts."""
 
 
 class Stored(NamedTuple):
@@ -34,7 +36,7 @@ class SourceLog:
     def __init__(self, start=0):
         self.batches = []
         self.start = self.end = self.committed = start
-        self.epochs = {1000: start}  # far above any term of the copy
+        self.epochs = {FIRST_EPOCH: start}
 
     @property
     def epoch(self):
