@@ -15,7 +15,7 @@ Dynamic = Mapping[int, Mapping[str, str]]
 
 
 class Guard(Enum):
-    """A protection of a port. The value is the setting with which a node says, by an empty value, that it is meant to lack it."""
+    """A protection of a port."""
 
     LOGIN = LOGINS
     ACLS = AUTHORIZER
@@ -46,8 +46,3 @@ def demanded(settings: LiveSettings, dynamic: Dynamic, name: str) -> dict[Guard,
     guards = {machine: guards_of(settings, dynamic, node, name) for machine, node in by_machine.items()}
     having = {guard: sorted(machine for machine in guards if guard in guards[machine]) for guard in Guard}
     return {guard: machines for guard, machines in having.items() if 2 * len(machines) > len(guards)}
-
-
-def is_waived(settings: LiveSettings, dynamic: Dynamic, guard: Guard) -> bool:
-    """Whether this node's file, or a setting for this broker, has an empty value for the guard."""
-    return "" in (settings.published.get(guard.value), dynamic.get(settings.node_id, {}).get(guard.value))

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Set
 from typing import cast
 
-from broker.config import ListenerConfig, NodeConfig
+from broker.config import WORKER_STRIDE, ListenerConfig, NodeConfig
 from broker.settings import StaticSettings, broker_settings, in_unit_of_topics
 from broker.settings.broker import BROKER_SETTINGS, KEEP_DELETED
 from broker.settings.definition import SettingValue
@@ -108,10 +108,14 @@ class LiveSettings(Mapping[str, object]):
         for name, rule in KEEPING.items():
             values = [values[name] for values in self.nodes.values()]
             if len(set(values)) > 1:
-                now[name] = rule.choose(values)
+                now[name] = rule.choose(self._of_machines(name))
         changed = {name for name in now.keys() | self._now.keys() if now.get(name) != self._now.get(name)}
         self._now = now
         return changed
+
+    def _of_machines(self, name: str) -> list[object]:
+        """The values of a setting, that of this node first. The workers of a machine count once if they agree."""
+        return [value for _, value in dict.fromkeys((node % WORKER_STRIDE, values[name]) for node, values in self.nodes.items())]
 
     def __getitem__(self, name: str) -> object:
         return self._now[name]

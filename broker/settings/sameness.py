@@ -16,7 +16,7 @@ LISTENER_SECURITY = "security of listeners"
 
 
 class Rule(NamedTuple):
-    """Chooses the value that counts. `choose` gets the values of all nodes, that of this node first. `text` names its result for people."""
+    """Chooses the value that counts. `choose` gets the values of all machines, that of this node first. `text` names its result for people."""
 
     text: str
     choose: Callable[[Sequence[Any]], Any]
@@ -145,7 +145,7 @@ _OWN_SETTINGS = """
 """
 _OWN_KEYS = """
     kafka_host kafka_port shared_port advertised_host advertised_port admin_host admin_port services_host
-    schema_registry_port rest_proxy_port rest_proxy_url data_dir kafka_setup log log_format log_timestamps cpu_profile
+    schema_registry_port rest_proxy_port rest_proxy_url data_dir kafka_setup allow_open_ports log log_format log_timestamps cpu_profile
 
     kafka_tls.cert_file kafka_tls.key_file kafka_tls.client_ca_file kafka_tls.live_ca_file oauth.jwks_url oauth.ca_file
     admin.socket admin.tls_cert_file admin.tls_key_file admin.tls_client_ca_file admin.tls_ca_file

@@ -19,6 +19,8 @@ log = logging.getLogger("chronik_server")
 CODE, NOTICE = "settings_differ", "notice"
 LASTING_MS = 3_600_000
 VALUE_CHARS_MAX = 200
+_PRIVATE = ("super.users ", "allow.everyone.", "admin.", "oauth.", "remote.url ")
+"""Anybody may read health. These would name accounts, or the node that is open."""
 ACTION = "give all nodes the same value and restart them, or remove a node that stays down (docs/operations/differing-nodes.md)"
 
 
@@ -34,6 +36,10 @@ def differences(settings: LiveSettings) -> list[str]:
             meanwhile = f"; meanwhile {_shown(settings[name])} counts on node {settings.node_id}" if name in KEEPING else ""
             found.append(f"{name} differs: {where}{meanwhile}")
     return found
+
+
+def _for_anybody(text: str) -> str:
+    return f"{text.partition(':')[0]}; the log of each node has the values" if text.startswith(_PRIVATE) else text
 
 
 def _without_order(value: object) -> object:
@@ -53,10 +59,14 @@ class Differences:
         self._since_ms: dict[str, int] = {}
 
     def notices(self, now_ms: int) -> list[Problem]:
-        return [Problem(CODE, NOTICE, text, ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms < LASTING_MS]
+        return [
+            Problem(CODE, NOTICE, _for_anybody(text), ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms < LASTING_MS
+        ]
 
     def problems(self, now_ms: int) -> list[Problem]:
-        return [Problem(CODE, DEGRADED, text, ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms >= LASTING_MS]
+        return [
+            Problem(CODE, DEGRADED, _for_anybody(text), ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms >= LASTING_MS
+        ]
 
     def _current(self, now_ms: int) -> Mapping[str, int]:
         if self._seen is not self._settings.nodes:

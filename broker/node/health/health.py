@@ -8,10 +8,11 @@ import msgspec
 
 from broker.config import HealthCheckConfig
 from broker.io import audit
+from broker.io.cluster_time import UNKNOWN
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.health.certificate_watch import CertificateWatch
-from broker.node.health.differences import Differences
+from broker.node.health.differences import NOTICE, Differences
 from broker.node.health.disk_forecast import DiskForecast
 from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.mirrors import mirror_problems
@@ -180,7 +181,12 @@ class Health:
 
     def notices(self) -> list[Problem]:
         """What operators should know, although it does not change the status."""
-        return self._differences.notices(self._base.clock.now_ms())
+        found = self._differences.notices(self._base.clock.now_ms())
+        if self.neighbours.absent and self._base.time.passed_ms() == UNKNOWN:
+            text = "nothing is deleted by age, because the clocks of a majority of the machines cannot be read"
+            action = "start the missing nodes, or remove those that stay away; retention.bytes still acts (docs/operations/differing-nodes.md)"
+            found.append(Problem("age_unknown", NOTICE, text, action))
+        return found
 
     def short_of_disk(self) -> set[int]:
         """The brokers whose disks are full or nearly full."""

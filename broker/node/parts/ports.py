@@ -13,12 +13,17 @@ from broker.config import ListenerConfig
 from broker.io.tasks import OneAtATime
 from broker.network.listener import KafkaListener
 from broker.node.parts.base import NodeBase
-from broker.settings.guards import Guard, demanded, guards_of, is_waived
+from broker.settings.guards import Guard, demanded, guards_of
 from wal.troubles import UNTIL_CLEARED, Trouble
 
 log = logging.getLogger("chronik_server")
 
-CLOSED = Trouble("port_closed", "give this node the others' configuration, and restart it (docs/operations/differing-nodes.md)", 0, UNTIL_CLEARED)
+CLOSED = Trouble(
+    "port_closed",
+    "give this node the others' configuration or set allow_open_ports, and restart it (docs/operations/differing-nodes.md)",
+    0,
+    UNTIL_CLEARED,
+)
 _FAULTS = {
     Guard.LOGIN: "it would admit clients without the login or certificate that most other nodes demand",
     Guard.ACLS: "it would not check the ACLs that most other nodes check",
@@ -68,11 +73,13 @@ class Ports:
             self._opening.maybe_start(self._open_allowed)
 
     def _why_closed(self, via: ListenerConfig) -> str:
+        if self._base.config.allow_open_ports:
+            return ""
         settings, dynamic = self._base.settings, self._base.image().broker_configs
         lacking = set(Guard) - guards_of(settings, dynamic, settings.node_id, via.name)
         newly_lacking = lacking - self._lacked.get(via.name, set())
         for guard, machines in demanded(settings, dynamic, via.name).items() if newly_lacking else ():
-            if guard in newly_lacking and not is_waived(settings, dynamic, guard):
+            if guard in newly_lacking:
                 port = f"listener {via.name}" if via.name else "the Kafka port"
                 return f"{port} ({via.shared_port or via.port}) stays closed: {_FAULTS[guard]} ({', '.join(map(str, machines))})"
         self._lacked[via.name] = lacking

@@ -1,6 +1,8 @@
 """Health names the keys and settings in which nodes differ."""
 
-from broker.config import AdminConfig
+from types import SimpleNamespace
+
+from broker.config import WORKER_STRIDE, AdminConfig
 from broker.node.health.differences import LASTING_MS, Differences, differences
 from broker.settings.live import ALL_BROKERS
 from tests.unit.node.status_stand_in import node, run  # noqa: F401
@@ -59,3 +61,28 @@ def test_health_shows_a_notice_apart_from_the_problems(node):  # noqa: F811
     node.base.clock.now_ms = lambda: 50_000 + LASTING_MS
     body = view.health()[1]
     assert "notices" not in body and "num.partitions differs: 1 on node 1, but 6 on node 2" in body["reasons"]
+
+
+def test_health_names_no_account_and_no_open_node():
+    own = settings_of(1, {"super.users": "User:ann"}, admin=AdminConfig(authentication=False))
+    own.update({}, {2: {}})
+    assert [one.reason for one in Differences(own).notices(0)] == [
+        f"{name} differs; the log of each node has the values" for name in ("admin.authentication", "super.users")
+    ]
+
+
+def test_the_workers_of_one_machine_are_no_majority():
+    own, strict = settings_of(1, {}), {"min.insync.replicas": "3"}
+    own.update({}, {2: {}, **{3 + worker * WORKER_STRIDE: strict for worker in range(3)}})
+    assert own["min.insync.replicas"] == 1
+    own.update({}, {2: strict, 3: strict})
+    assert own["min.insync.replicas"] == 3
+
+
+def test_health_says_when_nothing_is_deleted_by_age(node):  # noqa: F811
+    view = run(node)
+    view._health.neighbours.absent[2] = SimpleNamespace(since_ms=0, why="")
+    node.base.time.set_brokers([1])
+    assert "notices" not in view.health()[1]
+    node.base.time.set_brokers([1, 2, 3])
+    assert [one["code"] for one in view.health()[1]["notices"]] == ["age_unknown"]
