@@ -1,1 +1,1 @@
-"""Brings back what a backup has: `cluster/` and `nodes/` a whole cluster before it starts, `topic/` and `positions/` parts of it while it runs."""
+"""Brings back what a backup has: `cluster/` and `nodes/` a whole cluster before it starts, `topic/` topics and positions while it runs."""

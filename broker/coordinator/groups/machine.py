@@ -14,7 +14,6 @@ from itertools import chain, count
 from typing import NamedTuple, TypeVar
 
 from broker.coordinator.groups.config import GroupConfig
-from broker.coordinator.groups.consumer.epochs import EpochGroup
 from broker.coordinator.groups.deleting import Deleter
 from broker.coordinator.groups.group import GroupState
 from broker.coordinator.groups.kinds import ClassicRequests, Kinds
@@ -378,8 +377,8 @@ class GroupsMachine:
     def remove_members(self, group_id: str, done: Callable[[object], None], failed: Failed) -> None:
         """Make all consumers of a group join again, so that they forget their positions and fetch the committed ones."""
         managed, classic = self.managed.groups.get(group_id), self.rebalancer.find(group_id)
-        if isinstance(managed, EpochGroup):
-            self.managed.run(type(managed), group_id, EpochGroup.remove_all, done, failed)
+        if managed is not None and managed.commits_offsets:
+            self.managed.run(type(managed), group_id, lambda group: group.remove_all(), done, failed)
         else:
             members = classic.members.values() if classic is not None else ()
             self.leave(group_id, [(one.member_id, one.instance_id) for one in members], done, failed)

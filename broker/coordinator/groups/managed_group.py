@@ -86,6 +86,10 @@ class ManagedGroup(ABC):
         """Approximate memory of its members and their assignments."""
         return MEMBER_BYTES * self.member_count()
 
+    def remove_all(self) -> None:
+        """Remove all members of a group that commits offsets. Raises KafkaError."""
+        raise self._no_offsets()
+
     def adopt(self, classic: Group) -> None:
         """Take over the members of the classic group that this new group replaces. Raises KafkaError."""
         raise self.wrong_kind(self.group_id)

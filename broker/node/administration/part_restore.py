@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 
 from broker.backup.archive import Chain, Manifest, moment
-from broker.backup.restore.positions.fitting import GroupPlan, plan_group
-from broker.backup.restore.positions.saved import SavedGroup, one_group, read_queues
 from broker.backup.restore.topic.choosing import backup_at
+from broker.backup.restore.topic.fitting import GroupPlan, plan_group
 from broker.backup.restore.topic.records import records_of
+from broker.backup.restore.topic.saved_positions import SavedGroup, one_group, read_queues
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_5, is_finalized, not_finalized_text
 from broker.metadata.operations.acls import CreateAcls

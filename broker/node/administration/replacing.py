@@ -8,8 +8,8 @@ from itertools import count
 from typing import Any
 
 from broker.backup.archive import Chain
-from broker.backup.restore.positions.saved import SavedGroup
 from broker.backup.restore.topic.choosing import SavedTopic
+from broker.backup.restore.topic.saved_positions import SavedGroup
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.topic_names import TOPIC_NAME_LENGTH_MAX, folded
 from broker.node.parts.positions import GroupPositions, PresentGroup

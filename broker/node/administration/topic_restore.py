@@ -9,8 +9,8 @@ from typing import Any
 
 from broker.backup.archive import Archive, Damaged, moment
 from broker.backup.restore.cluster.adapting import saved_settings
-from broker.backup.restore.positions.saved import SavedGroup, SavedGroups, groups_of_topic
 from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with, topic_in
+from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic
 from broker.backup.restore.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.metadata.image import TopicImage

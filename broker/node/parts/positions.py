@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from broker.backup.restore.positions.saved import SavedGroup
+from broker.backup.restore.topic.saved_positions import SavedGroup
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import CommitRequest
@@ -62,7 +62,7 @@ class _QueueChange(msgspec.Struct, frozen=True):
 
 
 class GroupPositions:
-    """Implements `broker.backup.restore.positions.returning.Groups`. All methods raise KafkaError. `partitions`: the replicas of this node."""
+    """Implements `broker.backup.restore.topic.returning.Groups`. All methods raise KafkaError. `partitions`: the replicas of this node."""
 
     def __init__(
         self,

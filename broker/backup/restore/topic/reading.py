@@ -1,6 +1,6 @@
 """Reads the batches of one partition from a backup, from any offset on: first the tiered ones, then those of its chain. Loop thread only.
 
-Commands in the chain are not passed on. They belong to the original: its log start, and its objects in the bucket. `positions/saved.py`
+Commands in the chain are not passed on. They belong to the original: its log start, and its objects in the bucket. `saved_positions.py`
 reads those of its queues.
 """
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from broker.backup.restore.positions.saved import Place, SavedGroup
+from broker.backup.restore.topic.saved_positions import Place, SavedGroup
 
 
 class GroupPlan(NamedTuple):

@@ -12,8 +12,8 @@ from functools import partial
 from typing import Protocol
 
 from broker.backup.archive import Damaged
-from broker.backup.restore.positions.saved import SavedGroup, SavedGroups, groups_of_topic, read_queues
 from broker.backup.restore.topic.choosing import backup_of
+from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, read_queues
 from broker.metadata.image import TopicImage
 from broker.metadata.records import Restoration
 from broker.remote.bucket import Readable
