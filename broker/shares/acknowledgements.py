@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import NamedTuple, Protocol
 
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import Verdict
+from chronik._kafka.sharing import DELAY_MS_MAX, NO_DELAY, Verdict
 
 EVENTS = {
     Verdict.GAP: "skipped",
@@ -21,15 +21,21 @@ EVENTS = {
 
 
 class Acknowledgement(NamedTuple):
+    """A verdict on the records from `first` to before `stop`. `reason` is for their dead letters; `delay_ms` replaces the backoff."""
+
     first: int
     stop: int
     verdict: Verdict
+    reason: str = ""
+    delay_ms: int = NO_DELAY
 
 
 class Batch(Protocol):
     first_offset: int
     last_offset: int
     acknowledge_types: list[int]
+    reason: str
+    delay_ms: int
 
 
 def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Acknowledgement]:
@@ -42,10 +48,12 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Acknowledged offsets must be in ascending order, and must not overlap.")
         if len(types) not in (1, batch.last_offset - first + 1):
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A batch needs one acknowledge type, or one for each of its offsets.")
+        if not NO_DELAY <= batch.delay_ms <= DELAY_MS_MAX:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"The delay of an acknowledgement must be from 0 to {DELAY_MS_MAX} ms.")
         for kind, same in groupby(types):
             if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
-            found.append(Acknowledgement(first, stop, Verdict(kind)))
+            found.append(Acknowledgement(first, stop, Verdict(kind), batch.reason, batch.delay_ms))
             first = stop
     return found

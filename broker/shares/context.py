@@ -12,6 +12,7 @@ from broker.metadata.image import MetadataImage
 from broker.partition.context import PartitionContext
 from broker.settings.groups import GroupSettings
 from broker.shares.large_reads import LargeReads
+from broker.shares.reasons import REASONS_BYTES, Reasons
 from broker.shares.settings import ShareSettings
 from wal.troubles import Trouble, Troubles
 
@@ -55,6 +56,7 @@ class ShareContext:
         self.windows = budget.account("share groups")
         self.cached: OrderedDict[Callable[[], None], None] = OrderedDict()
         self.large_reads = LargeReads(node.clock)
+        self.reasons = Reasons(budget.part(REASONS_BYTES))
         self.wheel = TimerWheel(node.clock)
         self.counts: Counter[str] = Counter()
         self.crowded = self.overfull = False

@@ -94,7 +94,9 @@ class DeadLetters:
                 raise KafkaError(result.error)
             config = TopicConfig.parse(topic.configs, context.broker_settings)
             origin = Origin(source.topic, source.index, queue.group)
-            letters = Letters(origin, runs, Window(runs[0].first, result), settings.copies_records, config, context.wall_time_ms())
+            window = Window(runs[0].first, result)
+            reasons = context.reasons.find(queue.token, (run for run in runs if run.first < window.stop))
+            letters = Letters(origin, runs, reasons, window, settings.copies_records, config, context.wall_time_ms())
             if failure := await called_back(partial(context.node.run_on_thread, letters)):
                 raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, repr(failure))
             if letters.count:
@@ -104,7 +106,7 @@ class DeadLetters:
             if letters.emptied:
                 context.report(EMPTIED, "share group %r has written a dead letter without its value: it is too large for %s", queue.group, topic.name)
             stop = letters.stop
-        queue.bury([(run.first, stop) for run in runs if run.first < stop])
+        queue.bury([(run.first, min(run.stop, stop)) for run in runs if run.first < stop])
 
     async def _topic(self, name: str) -> TopicImage:
         """No ACL applies to the letters. The prefix and the topic's consent keep a group from writing to other topics."""

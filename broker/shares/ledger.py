@@ -20,7 +20,7 @@ from broker.partition.shares import Change, Progress
 from broker.shares.acknowledgements import EVENTS, Acknowledgement
 from broker.shares.settings import ShareSettings
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import Verdict
+from chronik._kafka.sharing import NO_DELAY, Verdict
 
 RUNS_PER_STEP = 500
 """So many waiting runs become ready, or are forgotten, in one turn of the event loop."""
@@ -154,21 +154,21 @@ class Ledger:
     def acknowledge(self, member: str, acknowledgements: Sequence[Acknowledgement], settings: ShareSettings, now_ms: int, wall_ms: int) -> None:
         """Apply all or none. Raises KafkaError unless `member` holds each record."""
         locks = self.locks.get(member, [])
-        for first, stop, verdict in acknowledgements:
+        for first, stop, verdict, _, _ in acknowledgements:
             missing = self.first_not_held(member, first, stop)
             if missing is not None:
                 text = f"This member does not hold offset {missing}: the lock has expired, the leader has changed, or it was acknowledged before."
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, text)
             if verdict.keeps_lock and not settings.renewable:
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Locks cannot be renewed: the group has share.renew.acknowledge.enable=false.")
-        for first, stop, verdict in acknowledgements:
+        for first, stop, verdict, _, delay_ms in acknowledgements:
             span = slice(self._cut(locks, first), self._cut(locks, stop))
             if verdict.keeps_lock:
                 begins = verdict == Verdict.BEGIN
                 locks[span] = [Lock(lock.first, now_ms + settings.lock_ms, lock.counts or begins) for lock in locks[span]]
             else:
                 for lock in locks[span]:
-                    self._unlock(lock, verdict, settings, wall_ms)
+                    self._unlock(lock, verdict, settings, wall_ms, delay_ms)
                 del locks[span]
             self._counts[EVENTS[verdict]] += stop - first
             self.moves += verdict != Verdict.RELEASE
@@ -193,11 +193,11 @@ class Ledger:
             locks.insert(place, locks[place - 1]._replace(first=offset))
         return place
 
-    def _unlock(self, lock: Lock, verdict: Verdict, settings: ShareSettings, wall_ms: int) -> None:
+    def _unlock(self, lock: Lock, verdict: Verdict, settings: ShareSettings, wall_ms: int, delay_ms: int = NO_DELAY) -> None:
         run = self.runs[lock.first]
         self.locked_records -= run.stop - run.first
         deliveries = run.deliveries + 1
-        due_ms = cause = 0
+        cause = 0
         if verdict == Verdict.REJECT:
             cause = Cause.REJECTED.value
         elif verdict != Verdict.RELEASE:
@@ -208,8 +208,10 @@ class Ledger:
         elif deliveries >= settings.deliveries_max:
             cause = Cause.EXHAUSTED.value
             self._counts["exhausted"] += run.stop - run.first
-        elif delay_ms := settings.delay_ms(deliveries):
-            due_ms = wall_ms + delay_ms
+        elif delay_ms == NO_DELAY:
+            delay_ms = settings.delay_ms(deliveries)
+        is_delayed = delay_ms > 0 and not cause
+        due_ms = wall_ms + delay_ms if is_delayed else 0
         del self.runs[run.first]
         self._place(Run(run.first, run.stop, deliveries, due_ms, cause))
 

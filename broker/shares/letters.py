@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from broker.partition.config import TopicConfig
@@ -13,11 +13,13 @@ from chronik._kafka.dead_letters import HEADER_PREFIX
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, RecordError, read_batch
+from chronik._kafka.sharing import shortened
 
 LETTERS_MAX = 2_000
 RECORD_OVERHEAD_BYTES = 50
 BATCH_BYTES_MAX = 3 << 20
 """A larger letter has a batch of its own."""
+SHORT_REASON_BYTES = 400
 _ZSTD = 4
 _MESSAGES = {Cause.REJECTED: "Offset rejected by client.", Cause.EXHAUSTED: "Offset delivery count exceeded the threshold."}
 
@@ -32,11 +34,15 @@ class Letters:
     """Makes one `batch` of `count` letters for the first records of `runs`, which are sorted. It settles all of them below `stop`.
 
     A record that cannot be read gets a letter without key and value. So does one that is too large for the topic even if compressed: `emptied`.
+    `reasons`: the messages that members have given, by offset. One is shortened or left out before it costs a letter its content.
     """
 
-    def __init__(self, origin: Origin, runs: Sequence[Run], window: Window, copies: bool, topic: TopicConfig, wall_ms: int) -> None:
+    def __init__(
+        self, origin: Origin, runs: Sequence[Run], reasons: Mapping[int, bytes], window: Window, copies: bool, topic: TopicConfig, wall_ms: int
+    ) -> None:
         self._origin = origin
         self._runs = runs
+        self._reasons = reasons
         self._window = window
         self._copies = copies
         self._topic = topic
@@ -49,24 +55,33 @@ class Letters:
 
     def run(self) -> None:
         letters: list[Record] = []
+        sources: list[tuple[Record, Run]] = []
         size = 0
         for record, run in self._records():
-            letter = self._letter(record, run)
+            letter = self._letter(record, run, self._reasons.get(record.offset), self._copies)
             size += _size(letter)
             if letters and (size > self._room_bytes or len(letters) == LETTERS_MAX):
                 self.stop = record.offset
                 break
             letters.append(letter)
+            sources.append((record, run))
         self.count = len(letters)
-        self.batch = self._fitted(letters[0]) if self.count == 1 else bytes(build_batch(letters))
+        self.batch = self._fitted(*sources[0]) if self.count == 1 else bytes(build_batch(letters))
 
-    def _fitted(self, letter: Record) -> bytes:
-        for codec in (0, _ZSTD) if self._topic.compression_codec < 0 else (self._topic.compression_codec,):
-            if len(batch := build_batch([letter], codec)) <= self._topic.max_message_bytes:
-                return bytes(batch)
-        self.emptied = True
-        headers = [header for header in letter.headers if header[0].startswith(HEADER_PREFIX)]
-        return bytes(build_batch([Record(0, self._wall_ms, None, None, headers)]))
+    def _fitted(self, record: Record, run: Run) -> bytes:
+        batch = self._fitting_batch(record, run, self._copies)
+        if batch is None:
+            self.emptied = True
+            batch = self._fitting_batch(record, run, copies=False)
+        return batch or bytes(build_batch([self._letter(record, run, None, copies=False)]))
+
+    def _fitting_batch(self, record: Record, run: Run, copies: bool) -> bytes | None:
+        """The letter with as much of its reason as the topic has room for."""
+        reason = self._reasons.get(record.offset)
+        reasons = (None,) if reason is None else (reason, shortened(reason.decode(), SHORT_REASON_BYTES).encode(), None)
+        codecs = (0, _ZSTD) if self._topic.compression_codec < 0 else (self._topic.compression_codec,)
+        batches = (build_batch([self._letter(record, run, one, copies)], codec) for one in reasons for codec in codecs)
+        return next((bytes(batch) for batch in batches if len(batch) <= self._topic.max_message_bytes), None)
 
     def _records(self) -> Iterator[tuple[Record, Run]]:
         window = self._window
@@ -82,12 +97,13 @@ class Letters:
                     yield record, run
                 offset += 1
 
-    def _letter(self, record: Record, run: Run) -> Record:
-        facts = {**self._origin._asdict(), "offset": record.offset, "delivery.count": run.deliveries, "message": _MESSAGES[Cause(run.cause)]}
+    def _letter(self, record: Record, run: Run, reason: bytes | None, copies: bool) -> Record:
+        message = _MESSAGES[Cause(run.cause)] if reason is None else reason.decode()
+        facts = {**self._origin._asdict(), "offset": record.offset, "delivery.count": run.deliveries, "message": message}
         headers = [(HEADER_PREFIX + name, str(value).encode()) for name, value in facts.items()]
         own_headers = [header for header in record.headers if not header[0].startswith(HEADER_PREFIX)]
         copy = Record(0, self._wall_ms, record.key, record.value, [*own_headers, *headers])
-        return copy if self._copies else Record(0, self._wall_ms, None, None, headers)
+        return copy if copies else Record(0, self._wall_ms, None, None, headers)
 
 
 def _parse(batch: memoryview) -> dict[int, Record] | None:

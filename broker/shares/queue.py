@@ -20,7 +20,7 @@ from broker.shares.loading import READS_MAX, Loader
 from broker.shares.settings import ShareSettings
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import RECLAIM_MS, Obstacle
+from chronik._kafka.sharing import NO_DELAY, RECLAIM_MS, Obstacle, shortened
 
 TICK_MS = 250
 IDLE_MS = 2_000
@@ -49,7 +49,7 @@ class Queue:
     """`open`: its start offset is committed, and it was neither replaced nor deposed. `_blocked`: a fetch has met a limit.
 
     `inherited`: it comes from an earlier leader, and no worker that prefetches has asked yet. `_reclaim_until_ms`: such workers get nothing before.
-    `letters_fail`: the last attempt to write its dead letters has failed.
+    `letters_fail`: the last attempt to write its dead letters has failed. `token` stands for it among the node's `Reasons`.
     """
 
     def __init__(self, group: str, stored: Progress, owner: Owner) -> None:
@@ -59,6 +59,7 @@ class Queue:
         self.open = False
         self.inherited = False
         self.letters_fail = False
+        self.token = object()
         self._reclaim_until_ms = 0
         self._asked_ms = owner.context.clock.now_ms()
         self._owner = owner
@@ -307,8 +308,8 @@ class Queue:
             return
         self._awaits_holders()
         self._admit_below(missing[-1].stop, settings)
-        for first, stop, _ in missing:
-            ledger.reclaim(member, first, stop, context.clock.now_ms() + settings.lock_ms, context.wall_time_ms())
+        for one in missing:
+            ledger.reclaim(member, one.first, one.stop, context.clock.now_ms() + settings.lock_ms, context.wall_time_ms())
         self._arm()
 
     def _admit_below(self, stop: int, settings: ShareSettings) -> None:
@@ -330,6 +331,8 @@ class Queue:
         context = self._context
         if context.node.journal_full():
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; nothing was acknowledged.")
+        if self._overfull():
+            acknowledgements = [one._replace(delay_ms=NO_DELAY) for one in acknowledgements]
         try:
             self.ledger.acknowledge(member, acknowledgements, self._settings(), context.clock.now_ms(), context.wall_time_ms())
         except KafkaError as error:
@@ -338,7 +341,18 @@ class Queue:
         if all(one.verdict.keeps_lock for one in acknowledgements):
             done(ErrorCode.NONE)
         else:
+            self._keep_reasons(acknowledgements)
             self._changed(done)
+
+    def _keep_reasons(self, acknowledgements: Sequence[Acknowledgement]) -> None:
+        """Keep the reasons of the records that have just died."""
+        waiting = self.ledger.waiting
+        if not waiting.dead:
+            return
+        for one in acknowledgements:
+            for run in waiting.between(one.first, one.stop) if one.reason else ():
+                if run.cause:
+                    self._context.reasons.add(self.token, range(run.first, run.stop), shortened(one.reason).encode())
 
     def _maybe_report_late(self, refusal: KafkaError) -> None:
         """A member whose lock has expired still lives, so its work was too slow. The job is done again, and its worker may never notice."""
@@ -354,6 +368,7 @@ class Queue:
         """See `Ledger.bury`."""
         if self.open:
             for first, stop in spans:
+                self._context.reasons.remove(self.token, range(first, stop))
                 self.ledger.bury(first, stop)
             self._changed()
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from chronik._kafka.records.reader import Record
 
 HEADER_PREFIX = "__dlq.errors."
+MESSAGE_HEADER = HEADER_PREFIX + "message"
 
 
 class Origin(NamedTuple):

@@ -18,6 +18,21 @@ A repeated delivery counts only after `Verdict.BEGIN`, and the worker can take i
 RECLAIM_MS = 2_000
 """A new leader delivers nothing to such workers for this long, so that they can take their locks back first."""
 
+NO_DELAY = -1
+"""In an acknowledgement: the group's backoff applies."""
+DELAY_MS_MAX = 365 * 86_400_000
+REASON_BYTES_MAX = 4096
+_OMISSION = b"\n[...]\n"
+
+
+def shortened(reason: str, bytes_max: int = REASON_BYTES_MAX) -> str:
+    """Return at most `bytes_max` of valid UTF-8. The middle is left out, because a traceback names its error at one of its ends."""
+    data = reason.encode(errors="backslashreplace")
+    if len(data) > bytes_max:
+        half = (bytes_max - len(_OMISSION)) // 2
+        data = data[:half] + _OMISSION + data[-half:]
+    return data.decode(errors="ignore")
+
 
 class Verdict(IntEnum):
     """Kafka's acknowledge types. GAP: the client has found no record at the offset. BEGIN, not in Kafka: RENEW, and the work has begun."""

@@ -412,6 +412,20 @@ def test_celery_tasks_and_their_dead_letters_are_shown_and_filtered_by_name(cons
     expect(names).to_have_text(["a b*"])
 
 
+def test_a_dead_letter_shows_its_reason_whole_and_as_text(console, client):
+    create(client, "dlq.reasons", [b"no letter"])
+    frames = '  File "shop.py", line 7, in <module>\n    bill(order)\n' * 60
+    reason = f"Traceback (most recent call last):\n{frames}ValueError: <b>Zoë</b> has no card"
+    facts = {"topic": "orders", "partition": "0", "offset": "1", "group": "billing", "message": reason}
+    marks = [(f"__dlq.errors.{name}", value.encode()) for name, value in facts.items()]
+    Producer(client).write("dlq.reasons", [Record(0, START_MS, b"order-17", b"{}", marks)])
+    console.open("topics/dlq.reasons")
+    console.page.get_by_text("order-17").click()
+    console.sees("Why it was given up")
+    assert console.page.locator("pre", has_text="Traceback").inner_text() == reason
+    console.photograph("reason")
+
+
 def test_the_overview_has_the_addresses_for_clients(console, cluster):
     console.page.context.grant_permissions(["clipboard-read"])
     console.open("")

@@ -1,5 +1,6 @@
 """Share groups with confluent-kafka. `make conformance SUITE=queues` adds Java, franz-go and kill -9."""
 
+import logging
 import time
 from contextlib import closing
 from random import Random
@@ -11,7 +12,11 @@ from typer.testing import CliRunner
 
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.queues import share_consumer
+from chronik._kafka.dead_letters import MESSAGE_HEADER
+from chronik._kafka.sharing import Verdict
 from cli.ctl.app import app
+from tests.processes import wait_until
 
 EARLIEST = {"share.auto.offset.reset": "earliest"}
 
@@ -32,6 +37,35 @@ def work(kafka, name, verdicts=None, more=None):
 
         kafka.wait_for(emptied, 60)
     return seen
+
+
+def own_consumer(client, name):
+    consumer = share_consumer.ShareConsumer(client, name, lambda *_: None, lambda: None, logging.getLogger(name))
+    consumer.limit(10)
+    consumer.subscribe([name])
+    return closing(consumer)
+
+
+def next_job(consumer):
+    jobs = []
+    wait_until("a job", lambda: jobs.append(consumer.take()) or jobs[-1])
+    return jobs[-1]
+
+
+def test_our_client_sends_reasons_and_delays(kafka):
+    kafka.create_topic("dlq.jobs", config={"errors.deadletterqueue.group.enable": True})
+    kafka.configure_group("jobs", EARLIEST | {"errors.deadletterqueue.topic.name": "dlq.jobs", "share.redelivery.backoff.ms": 900_000})
+    kafka.produce("jobs", "a", "b", "c")
+    with Client(parse_servers(kafka.bootstrap_servers), 60) as client, own_consumer(client, "jobs") as consumer:
+        first, second, third = (next_job(consumer) for _ in range(3))
+        consumer.settle(first, Verdict.REJECT, reason="Traceback\nValueError: a")
+        consumer.settle(second, Verdict.REJECT, reason="x" * 100_000 + "\ud800")
+        consumer.settle(third, Verdict.RELEASE, reason="not the last delivery", delay_ms=0)
+        consumer.settle(next_job(consumer), Verdict.REJECT)
+    kafka.wait_for(lambda: kafka.lag("jobs") == 0)
+    short, long, standard = (dict(letter.headers)[MESSAGE_HEADER] for letter in kafka.records("dlq.jobs"))
+    assert (short, standard) == (b"Traceback\nValueError: a", b"Offset rejected by client.")
+    assert len(long) <= 4096 and long.endswith(b"x\\ud800")
 
 
 def test_a_task_queue(kafka):

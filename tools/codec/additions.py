@@ -133,15 +133,27 @@ def completed(known: Mapping[int, Pair]) -> dict[int, Pair]:
     return pairs
 
 
+def _own(field: Field, number: int = 0) -> Field:
+    return replace(field, tagged=field.versions, tag=OWN_TAG + number)
+
+
+def _due_records(request: StructSchema, response: StructSchema) -> Roots:
+    request = _after(request, "groups", _own(_field("include_due", "bool")))
+    return request, _after(response, "groups.topics.partitions.error_message", _own(_field("due", "int64", default=-1)))
+
+
+def _notes(request: StructSchema, response: StructSchema) -> Roots:
+    note = _own(_field("reason", "string")), _own(_field("delay_ms", "int64", default=-1), 1)
+    return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note), response
+
+
+_OWN_FIELDS = {"DescribeShareGroupOffsetsRequest": _due_records, "ShareAcknowledgeRequest": _notes, "ShareFetchRequest": _notes}
+
+
 def with_own_fields(pair: Pair) -> Pair:
     """Add the tagged fields that only Chronik has (docs/formats/celery.md). Other brokers skip them, and other clients never get them."""
     request, response = pair
-    if request.name != "DescribeShareGroupOffsetsRequest":
+    if request.name not in _OWN_FIELDS:
         return pair
-
-    def tagged(field: Field) -> Field:
-        return replace(field, tagged=field.versions, tag=OWN_TAG)
-
-    asked = _after(request.root, "groups", tagged(_field("include_due", "bool")))
-    answered = _after(response.root, "groups.topics.partitions.error_message", tagged(_field("due", "int64", default=-1)))
+    asked, answered = _OWN_FIELDS[request.name](request.root, response.root)
     return replace(request, root=asked), replace(response, root=answered)

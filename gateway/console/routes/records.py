@@ -19,7 +19,7 @@ from chronik._formats.json_records import to_json
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
-from chronik._kafka.dead_letters import origin_of, unmarked
+from chronik._kafka.dead_letters import MESSAGE_HEADER, origin_of, unmarked
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Operation, Resource
 from gateway.console.celery_tasks import task_of
@@ -105,15 +105,18 @@ def find(visit: Reading, search: Search) -> Response:
 
 @routes.get("/record")
 def show(visit: Reading, topic: Name, partition: Int, offset: Long, key_view: View = "auto", value_view: View = "auto") -> Response:
-    """`headers_json` is for editing; None if the headers are too large for that."""
+    """`headers_json` is for editing; None if the headers are too large for that. `reason`: the message of a dead letter."""
     record = read_one(visit.client, topic, partition, offset)
     origin = origin_of(record)
     row = _row(Display(visit), partition, record, DETAIL_CHARACTERS)
     for part in PARTS:
         if row[part]["format"] == "schema" and not row[part]["cut"]:
             row[part]["base64"] = b64encode(getattr(record, part)).decode()
-    row["headers"] = [{"name": name[:HEADER_CHARACTERS], "value": plain(value, HEADER_CHARACTERS)} for name, value in record.headers[:HEADERS_MAX]]
-    complete = len(record.headers) <= HEADERS_MAX and all(len(name) + len(value or b"") <= HEADER_CHARACTERS for name, value in record.headers)
+    reason = dict(record.headers).get(MESSAGE_HEADER) if origin else None
+    row["reason"] = reason.decode(errors="replace")[:DETAIL_CHARACTERS] if reason else None
+    headers = [(name, value) for name, value in record.headers if not reason or name != MESSAGE_HEADER]
+    row["headers"] = [{"name": name[:HEADER_CHARACTERS], "value": plain(value, HEADER_CHARACTERS)} for name, value in headers[:HEADERS_MAX]]
+    complete = len(headers) <= HEADERS_MAX and all(len(name) + len(value or b"") <= HEADER_CHARACTERS for name, value in headers)
     row["headers_json"] = json.dumps(to_json(partition, unmarked(record)._replace(key=None, value=None))["headers"]) if complete else None
     if (key_view, value_view) != ("auto", "auto"):
         row["viewed"] = _row(Display(visit, key_view, value_view), partition, record, DETAIL_CHARACTERS)

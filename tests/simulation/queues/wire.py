@@ -51,11 +51,15 @@ def group_settings(group, settings):
 
 
 def _batches(module, acks):
-    return [module.AcknowledgementBatch(first_offset=first, last_offset=last, acknowledge_types=types) for first, last, *types in acks]
+    batches = []
+    for first, last, *types in acks:
+        note = types.pop() if types and isinstance(types[-1], dict) else {}
+        batches.append(module.AcknowledgementBatch(first_offset=first, last_offset=last, acknowledge_types=types, **note))
+    return batches
 
 
 def fetch_request(member, epoch, topic_id, partitions, acks=(), **fields):
-    """`acks`: (first offset, last offset, type, …), for each of the partitions."""
+    """`acks`: (first offset, last offset, type, …), for each of the partitions. A dictionary at the end has further fields."""
     parts = [share_fetch.FetchPartition(partition_index=index, acknowledgement_batches=_batches(share_fetch, acks)) for index in partitions]
     fields = {"group_id": "g", "max_wait_ms": 300, "max_records": 500, **fields}
     topic = share_fetch.FetchTopic(topic_id=topic_id, partitions=parts)

@@ -44,6 +44,12 @@ export function RecordDetails({ key_view, value_view, ...place }: Place & Views)
             <small class="muted on-phone">
               Partition {place.partition}, offset {place.offset}
             </small>
+            {record.reason && (
+              <div class="field">
+                <b>Why it was given up</b>
+                <pre>{record.reason}</pre>
+              </div>
+            )}
             {record.task && <TaskDetails {...record.task} />}
             <Part title="Value" data={(record.viewed ?? record).value} download={apiUrl("record/value", place)} />
           </div>

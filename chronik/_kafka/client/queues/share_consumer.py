@@ -20,7 +20,7 @@ from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.queues.share_holdings import Holdings, Job
 from chronik._kafka.client.queues.share_membership import Prepare
 from chronik._kafka.client.queues.share_pump import SharePump
-from chronik._kafka.sharing import Verdict
+from chronik._kafka.sharing import DELAY_MS_MAX, Verdict, shortened
 
 BEGIN_S = 1.0
 CLOSE_S = 10.0
@@ -100,8 +100,16 @@ class ShareConsumer:
         with self._lock:
             self._awaited.pop(job, None)
 
-    def settle(self, job: Job, verdict: Verdict) -> None:
-        """Accept, release or reject a job. The leader hears of it soon after."""
+    def settle(self, job: Job, verdict: Verdict, *, reason: str | None = None, delay_ms: int | None = None) -> None:
+        """Accept, release or reject a job. The leader hears of it soon after.
+
+        `reason` becomes the message of the dead letter, if this verdict makes one. With RELEASE, `delay_ms` replaces the group's backoff, up to
+        a year. Brokers before 0.5.0 ignore both.
+        """
+        if reason:
+            job.reason = shortened(reason)
+        if delay_ms is not None:
+            job.delay_ms = min(max(delay_ms, 0), DELAY_MS_MAX)
         with self._lock:
             is_news = self._holdings.settle(job, verdict, time.monotonic())
         if is_news:

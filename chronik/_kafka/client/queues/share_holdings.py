@@ -9,7 +9,7 @@ from math import inf
 from typing import NamedTuple
 
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import Verdict
+from chronik._kafka.sharing import NO_DELAY, Verdict
 
 GATHER_S = 0.025
 """An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
@@ -29,7 +29,7 @@ class TopicIdPartition(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class Job:
-    """A delivered record. `verdict`: what the leader hears next.
+    """A delivered record. `verdict`: what the leader hears next, with `reason` and `delay_ms`.
 
     `is_doubtful`: it was in a refused request, and is now sent alone. `is_repeated`: its final verdict may have arrived before.
     """
@@ -41,6 +41,8 @@ class Job:
     verdict: Verdict = Verdict.RENEW
     is_doubtful: bool = False
     is_repeated: bool = False
+    reason: str = ""
+    delay_ms: int = NO_DELAY
 
 
 class Holdings:

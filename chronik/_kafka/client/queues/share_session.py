@@ -179,12 +179,14 @@ def _by_source(acks: Collection[Acknowledgement]) -> dict[TopicIdPartition, list
 
 
 def _batches(kind: type[Any], acks: Collection[Acknowledgement]) -> list[Any]:
-    """Consecutive offsets with the same verdict share a batch."""
+    """Consecutive offsets with the same verdict, reason and delay share a batch."""
     batches: list[Any] = []
-    for offset, verdict in sorted((job.record.offset, verdict.value) for job, verdict in acks):
-        continues = batches and batches[-1].last_offset + 1 == offset and batches[-1].acknowledge_types[0] == verdict
+    previous = None
+    for offset, content in sorted((job.record.offset, (verdict.value, job.reason, job.delay_ms)) for job, verdict in acks):
+        continues = content == previous and batches[-1].last_offset + 1 == offset
         if continues:
             batches[-1].last_offset = offset
         else:
-            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict]))
+            verdict, reason, delay_ms = previous = content
+            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict], reason=reason, delay_ms=delay_ms))
     return batches

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from struct import Struct
 
-from chronik._kafka.protocol.errors import bad_length, too_many, truncated
+from chronik._kafka.protocol.errors import bad_length, bad_tag, too_many, truncated
 from chronik._kafka.protocol.message import UNSET, Message, Structure
-from chronik._kafka.protocol.primitives import Buffer, pack_numbers, read_numbers, read_string_length, read_uvarint, skip_tagged_fields, write_uvarint
+from chronik._kafka.protocol.primitives import Buffer, pack_numbers, read_numbers, read_string_length, read_uvarint, skip_tagged_fields, write_tag, write_uvarint
 
 _new = object.__new__
 _ZERO_UUID = bytes(16)
@@ -20,16 +20,19 @@ _S_ih = Struct(">ih")
 _S_ihB = Struct(">ihB")
 _S_iiB = Struct(">iiB")
 _S_iix = Struct(">iix")
+_S_q = Struct(">q")
 _S_qq = Struct(">qq")
 _S_qqB = Struct(">qqB")
 
 
 class AcknowledgementBatch(Structure):
-    __slots__ = ("first_offset", "last_offset", "acknowledge_types")
+    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms")
 
     first_offset: int
     last_offset: int
     acknowledge_types: list[int]
+    reason: str
+    delay_ms: int
 
     def __init__(
         self,
@@ -37,10 +40,14 @@ class AcknowledgementBatch(Structure):
         first_offset: int = 0,
         last_offset: int = 0,
         acknowledge_types: list[int] = UNSET,
+        reason: str = '',
+        delay_ms: int = -1,
     ) -> None:
         self.first_offset = first_offset
         self.last_offset = last_offset
         self.acknowledge_types = [] if acknowledge_types is UNSET else acknowledge_types
+        self.reason = reason
+        self.delay_ms = delay_ms
 
 
 class AcknowledgePartition(Structure):
@@ -232,12 +239,47 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
             raise bad_length("AcknowledgementBatch.acknowledge_types", position, -1)
         _tags = buffer[position]
         position += 1
+        reason = ''
+        delay_ms = -1
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("AcknowledgementBatch's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("AcknowledgementBatch's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    _n = buffer[position]
+                    position += 1
+                    if _n > 127:
+                        _n, position = read_string_length(buffer, position - 1)
+                    if _n:
+                        _end = position + _n - 1
+                        if _end > size:
+                            raise truncated("AcknowledgementBatch.reason", position, _n - 1, size - position)
+                        reason = buffer[position:_end].decode()
+                        position = _end
+                    else:
+                        raise bad_length("AcknowledgementBatch.reason", position, -1)
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.reason", position, _tag_end)
+                elif _tag == 10001:
+                    delay_ms = _S_q.unpack_from(buffer, position)[0]
+                    position += 8
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.delay_ms", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(AcknowledgementBatch)
         item.first_offset = first_offset
         item.last_offset = last_offset
         item.acknowledge_types = acknowledge_types
+        item.reason = reason
+        item.delay_ms = delay_ms
         append(item)
     return items, position
 
@@ -354,7 +396,29 @@ def _encode_acknowledgement_batch_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             out += pack_numbers(_items, "b")
-        out.append(0)
+        if item.reason != '' or item.delay_ms != -1:
+            _count = 0
+            _section = bytearray()
+            if item.reason != '':
+                _count += 1
+                _body = bytearray()
+                _raw = item.reason.encode()
+                _n = len(_raw) + 1
+                if _n < 128:
+                    _body.append(_n)
+                else:
+                    write_uvarint(_body, _n)
+                _body += _raw
+                write_tag(_section, 10000, _body)
+            if item.delay_ms != -1:
+                _count += 1
+                _body = bytearray()
+                _body += _S_q.pack(item.delay_ms)
+                write_tag(_section, 10001, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_acknowledge_partition_list_v1(out, items):

@@ -1,0 +1,45 @@
+"""The reasons that members give for dead records, until their letters are written. They exist only in the leader's memory. Pure."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+
+from broker.partition.runs import Run
+
+REASONS_BYTES = 16 << 20
+ENTRY_BYTES = 200
+
+
+class Reasons:
+    """One per node, by queue and offset. Beyond `bytes_max` the oldest go, so letters that cannot be written take no room from others.
+
+    `owner` is any object that stands for one queue.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._size_bytes = 0
+        self._texts: OrderedDict[tuple[object, int], bytes] = OrderedDict()
+
+    def add(self, owner: object, offsets: range, text: bytes) -> None:
+        """A record dies only once, so none of the offsets has a reason yet."""
+        for offset in offsets:
+            self._texts[owner, offset] = text
+            self._size_bytes += ENTRY_BYTES + len(text)
+        while self._size_bytes > self._bytes_max:
+            _, oldest = self._texts.popitem(last=False)
+            self._size_bytes -= ENTRY_BYTES + len(oldest)
+
+    def find(self, owner: object, runs: Iterable[Run]) -> dict[int, bytes]:
+        """Return the known reasons of these records, by offset."""
+        if not self._texts:
+            return {}
+        offsets = (offset for run in runs for offset in range(run.first, run.stop))
+        return {offset: self._texts[owner, offset] for offset in offsets if (owner, offset) in self._texts}
+
+    def remove(self, owner: object, offsets: range) -> None:
+        for offset in offsets if self._texts else ():
+            text = self._texts.pop((owner, offset), None)
+            if text is not None:
+                self._size_bytes -= ENTRY_BYTES + len(text)
