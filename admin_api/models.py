@@ -206,7 +206,11 @@ class GroupSummary(BaseModel):
 
 
 class Jobs(BaseModel):
-    """Records of a share group. `dying` ones wait for the dead-letter topic. The last three count since the group began or was reset."""
+    """Records of a share group. `dying` ones wait for the dead-letter topic.
+
+    `dead`, `lost` and `unreadable_times` count since the group began or was reset. `behind_key` ones wait for an earlier record of their key;
+    `hot_key_records` of them have the same key as the one at `hot_key_offset`, which is -1 if none waits.
+    """
 
     due: int
     delayed: int
@@ -215,6 +219,9 @@ class Jobs(BaseModel):
     dead: int
     lost: int
     unreadable_times: int
+    behind_key: int = 0
+    hot_key_records: int = 0
+    hot_key_offset: int = -1
 
 
 class PartitionLag(BaseModel):

@@ -204,7 +204,9 @@ class _PendingFetch:
             topics.setdefault(topic_id, []).append(self._result(partition_id, index))
         responses = [ShareFetchableTopicResponse(topic_id=topic_id, partitions=partitions) for topic_id, partitions in topics.items()]
         endpoints = [NodeEndpoint(**one._asdict()) for one in share.endpoints()]
-        self._reply(ShareFetchResponse(acquisition_lock_timeout_ms=share.lock_ms, responses=responses, node_endpoints=endpoints))
+        response = ShareFetchResponse(acquisition_lock_timeout_ms=share.lock_ms, responses=responses, node_endpoints=endpoints)
+        response.keeps_order = share.session.prefetches and share.shares.context.settings(share.session.group).keeps_order
+        self._reply(response)
 
     def _result(self, partition_id: GroupId, index: int) -> PartitionData:
         result = PartitionData(partition_index=index, records=b"")

@@ -7,6 +7,8 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import compress as selected
+from itertools import islice
+from operator import not_
 
 import msgspec
 
@@ -32,17 +34,29 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def part(self, first: int, stop: int) -> Run:
         return Run(first, stop, self.deliveries, self.due_ms, self.cause)
 
+    @property
+    def takes_turn(self) -> bool:
+        """It has a place in the order of its keys: it is neither dead, nor waits for its first delivery to become due."""
+        return not self.cause and (not self.due_ms or self.deliveries > 0)
+
 
 class _Page:
-    """Runs in the order of their offsets. `dead`: records with a cause. `packed`: the stored form, empty after a change."""
+    """Runs in the order of their offsets. `dead`: records with a cause. `parked`: those with neither cause nor time.
 
-    __slots__ = ("columns", "dead", "firsts", "lengths", "marks", "packed", "times")
+    `packed`: the stored form, empty after a change.
+    """
+
+    __slots__ = ("columns", "dead", "firsts", "lengths", "marks", "packed", "parked", "times")
 
     def __init__(self, columns: list[array[int]], packed: bytes = b"") -> None:
         self.columns = columns
         self.firsts, self.lengths, self.times, self.marks = columns
         self.packed = packed
         self.dead = sum(selected(self.lengths, map(NEVER.__eq__, self.times))) if NEVER in self.times else 0
+        self.parked = sum(selected(self.lengths, map(not_, self.times)))
+
+    def earliest_ms(self) -> int:
+        return min(filter(None, self.times), default=NEVER)
 
     def run(self, place: int) -> Run:
         first, mark = self.firsts[place], self.marks[place]
@@ -73,21 +87,23 @@ def _little_endian(column: array[int]) -> array[int]:
 
 
 class RunTable:
-    """Runs by their first offset. `records` counts the records of all runs, `dead` those with a cause.
+    """Runs by their first offset. `records` counts the records of all runs, `dead` those with a cause, `parked` those with neither cause nor time.
 
-    No page is empty. `_starts` and `_times` hold the lowest offset and time of each. `_earliest` is the lowest of `_times`, if it is known.
+    No page is empty. `_starts` and `_times` hold the lowest offset and time of each; 0 is no time.
+    `_earliest` is the lowest of `_times`, if it is known.
     """
 
-    __slots__ = ("_count", "_earliest", "_pages", "_starts", "_times", "dead", "records")
+    __slots__ = ("_count", "_earliest", "_pages", "_starts", "_times", "dead", "parked", "records")
 
     def __init__(self, pages: Iterable[_Page] = ()) -> None:
         self._pages = list(pages)
         self._starts = [page.firsts[0] for page in self._pages]
-        self._times = [min(page.times) for page in self._pages]
+        self._times = [page.earliest_ms() for page in self._pages]
         self._earliest: int | None = None
         self._count = sum(len(page.firsts) for page in self._pages)
         self.records = sum(sum(page.lengths) for page in self._pages)
         self.dead = sum(page.dead for page in self._pages)
+        self.parked = sum(page.parked for page in self._pages)
 
     @staticmethod
     def unpack(pages: Iterable[bytes]) -> RunTable:
@@ -122,8 +138,31 @@ class RunTable:
         return page.run(page.times.index(self.earliest_ms))
 
     def due_records(self, wall_ms: int) -> int:
+        """Those whose time has come. Parked ones have none."""
         pages = selected(self._pages, map(wall_ms.__ge__, self._times))
-        return sum(sum(selected(page.lengths, map(wall_ms.__ge__, page.times))) for page in pages)
+        return sum(sum(selected(page.lengths, map(wall_ms.__ge__, page.times))) - page.parked for page in pages)
+
+    def parked_runs(self) -> Iterator[Run]:
+        return (page.run(place) for page in self._pages if page.parked for place, time_ms in enumerate(page.times) if not time_ms)
+
+    def first_in_turn(self, offset: int) -> int:
+        """The first offset from `offset` on in a run that `takes_turn`, or NEVER."""
+        for page in islice(self._pages, max(bisect_right(self._starts, offset) - 1, 0), None):
+            if page.parked or any(page.marks):
+                places = range(max(bisect_right(page.firsts, offset) - 1, 0), len(page.firsts))
+                for run in map(page.run, places):
+                    if run.stop > offset and run.takes_turn:
+                        return max(run.first, offset)
+        return NEVER
+
+    def find(self, offset: int) -> Run | None:
+        """The run with this record."""
+        number = bisect_right(self._starts, offset) - 1
+        if number < 0:
+            return None
+        page = self._pages[number]
+        run = page.run(bisect_right(page.firsts, offset) - 1)
+        return run if offset < run.stop else None
 
     def dead_runs(self) -> Iterator[Run]:
         return (page.run(place) for page in self._pages if page.dead for place, time_ms in enumerate(page.times) if time_ms == NEVER)
@@ -142,7 +181,7 @@ class RunTable:
         if self._pages and first <= self._pages[-1].firsts[-1]:
             self.pop(first)
         if not self._pages:
-            self._pages, self._starts, self._times = [_Page([array(kind) for kind in _TYPES])], [first], [time_ms]
+            self._pages, self._starts, self._times = [_Page([array(kind) for kind in _TYPES])], [first], [NEVER]
         number = max(bisect_right(self._starts, first) - 1, 0)
         page = self._pages[number]
         place = bisect_left(page.firsts, first)
@@ -152,9 +191,9 @@ class RunTable:
         page.marks.insert(place, run.cause << 8 | run.deliveries)
         self._account(page, run, 1)
         self._starts[number] = page.firsts[0]
-        if time_ms < self._times[number]:
+        if 0 < time_ms < self._times[number]:
             self._times[number] = time_ms
-        if self._earliest is not None and time_ms < self._earliest:
+        if self._earliest is not None and 0 < time_ms < self._earliest:
             self._earliest = time_ms
         if len(page.firsts) > PAGE_RUNS:
             at = PAGE_RUNS if place == PAGE_RUNS and page is self._pages[-1] else PAGE_RUNS // 2
@@ -181,7 +220,7 @@ class RunTable:
         else:
             self._starts[number] = page.firsts[0]
             if time_ms == self._times[number] != page.times[0]:
-                self._times[number] = min(page.times)
+                self._times[number] = page.earliest_ms()
         return run
 
     def _account(self, page: _Page, run: Run, sign: int) -> None:
@@ -192,9 +231,12 @@ class RunTable:
         if run.cause:
             page.dead += records
             self.dead += records
+        elif not run.due_ms:
+            page.parked += records
+            self.parked += records
 
     def _replace(self, number: int, count: int, pages: list[_Page]) -> None:
         span = slice(number, number + count)
         self._pages[span] = pages
         self._starts[span] = [page.firsts[0] for page in pages]
-        self._times[span] = [min(page.times) for page in pages]
+        self._times[span] = [page.earliest_ms() for page in pages]

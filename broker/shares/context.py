@@ -28,12 +28,14 @@ EXPIRED = Trouble(
     after_ms=1_000,
     expires_ms=300_000,
 )
+KEY_LIMIT = Trouble("queue_key_limit", "kraft-ctl group describe shows the key; see why its jobs are slow, or use finer keys", expires_ms=15_000)
+UNORDERED = Trouble("queue_keys_unreadable", "send smaller batches", expires_ms=600_000)
 UNREADABLE = Trouble("queue_time_unreadable", "write milliseconds since 1970, or ISO 8601 with a time zone", expires_ms=600_000)
 
 
 class ShareContext:
     """`counts`: records by what has happened to them. `crowded`: the state of share groups has reached the node's limit.
-    `overfull`: it is a quarter above it.
+    `overfull`: it is a quarter above it. `lines_bytes`: memory for the order of keys.
 
     `cached`: for each queue with windows and no running read, the function that drops them. The one that has read last comes last.
     """
@@ -59,6 +61,7 @@ class ShareContext:
         self.reasons = Reasons(budget.part(REASONS_BYTES))
         self.wheel = TimerWheel(node.clock)
         self.counts: Counter[str] = Counter()
+        self.lines_bytes = 0
         self.crowded = self.overfull = False
         self._parsed: dict[str, ShareSettings] = {}
         self._parsed_from: MetadataImage | None = None

@@ -5,11 +5,15 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from hashlib import blake2b
 
 from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
 from chronik._kafka.records.builder import seal
 from chronik._kafka.records.record_scan import record_positions, unsigned
 from wal.entry import Buffer
+
+KEY_BYTES_MAX = 64
+"""A longer key is known by its hash."""
 
 
 class OpenBatch:
@@ -19,6 +23,7 @@ class OpenBatch:
         """`records`: those of `batch`, decompressed. Raises IndexError or ValueError if they are malformed."""
         self._header = HEADER.unpack_from(batch)
         first, span, count = self._header[0], self._header[6] + 1, self._header[12]
+        self._data = records
         self._records = memoryview(records)
         self._positions = array("I", record_positions(records, count))
         self.offsets: Sequence[int] = range(first, first + span)
@@ -42,6 +47,16 @@ class OpenBatch:
         count = bisect_right(range(max(min(count, fitting), 1)), first, key=lambda step: offsets[place + step] - step)
         return self._records[positions[place] : positions[place + count]], count
 
+    def keys(self, first: int, stop: int) -> list[bytes | None]:
+        """The key at each offset; None without a key or a record. Raises IndexError or ValueError if a record is malformed."""
+        places = slice(bisect_left(self.offsets, first), bisect_left(self.offsets, stop))
+        data = self._data
+        keys = [_key(data, position) for position in self._positions[places]]
+        if len(keys) == stop - first:
+            return keys
+        by_offset = dict(zip(self.offsets[places], keys, strict=True))
+        return [by_offset.get(offset) for offset in range(first, stop)]
+
     def build(self, pieces: Sequence[memoryview], count: int, stop: int) -> bytearray:
         """An uncompressed batch of `count` taken records, of which the last lies before `stop`."""
         fields = list(self._header)
@@ -56,3 +71,22 @@ class OpenBatch:
 def _offset_delta(records: bytes, position: int) -> int:
     timestamp_at = unsigned(records, position)[1] + 1
     return unsigned(records, unsigned(records, timestamp_at)[1])[0] >> 1
+
+
+def _key(records: bytes, at: int) -> bytes | None:
+    while records[at] & 0x80:  # the length
+        at += 1
+    at += 2  # its last byte, and the attributes
+    while records[at] & 0x80:  # the timestamp
+        at += 1
+    at += 1
+    while records[at] & 0x80:  # the offset
+        at += 1
+    length = records[at + 1]
+    at += 2
+    if length & 0x80:
+        length, at = unsigned(records, at - 1)
+    if length & 1:
+        return None
+    key = records[at : at + (length >> 1)]
+    return key if len(key) <= KEY_BYTES_MAX else blake2b(key, digest_size=32).digest()

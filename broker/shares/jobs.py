@@ -10,7 +10,8 @@ from chronik._kafka.errors import ErrorCode
 class Jobs(msgspec.Struct, frozen=True):
     """Records by their state. `due` includes all offsets that the group has not read yet. `dying` ones wait for the dead-letter topic.
 
-    The last three count since the group began or was reset; see `broker.partition.shares.Totals`.
+    `dead`, `lost` and `unreadable_times` count since the group began or was reset; see `broker.partition.shares.Totals`.
+    `behind_key` ones wait for an earlier record of their key. `hot_key_records` of them have the same key as the one at `hot_key_offset`.
     """
 
     due: int = 0
@@ -20,10 +21,18 @@ class Jobs(msgspec.Struct, frozen=True):
     dead: int = 0
     lost: int = 0
     unreadable_times: int = 0
+    behind_key: int = 0
+    hot_key_records: int = 0
+    hot_key_offset: int = -1
 
     @property
     def unfinished(self) -> int:
-        return self.due + self.delayed + self.locked + self.dying
+        return self.due + self.delayed + self.locked + self.dying + self.behind_key
+
+    @property
+    def resting(self) -> int:
+        """Those that wait on purpose, so that no member could take them."""
+        return self.delayed + self.behind_key
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):

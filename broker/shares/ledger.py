@@ -1,17 +1,20 @@
-"""The leader's view of one share group in one partition: which records are ready, locked, delayed, or on their way to the dead-letter topic.
+"""The leader's view of one share group in one partition: which records are ready, locked, delayed, parked, or on their way to the dead-letter topic.
 
-Pure. Each run is in exactly one of these four places. Locks are not replicated: for the next leader a locked run is ready, and its current
+Pure. Each run is in exactly one of these five places. Locks are not replicated: for the next leader a locked run is ready, and its current
 delivery does not count, as in Kafka. `now_ms` is the monotonic clock, for locks; `wall_ms` is the wall clock, for delays.
+
+A parked run is due, but not ready. In a group that keeps the order of keys, only `broker.shares.order` makes runs ready.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from copy import copy
 from enum import IntEnum
 from heapq import heappop, heappush
+from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -43,9 +46,10 @@ class Lock(NamedTuple):
 
 
 class Ledger:
-    """`runs`: those that are ready or locked, by first offset. `waiting`: the delayed and dead ones. `locks`: by member, in the order of offsets.
+    """`runs`: those that are ready or locked, by first offset. `waiting`: the delayed, parked and dead ones. `locks`: by member, by offset.
 
     `moves` grows with each sign of progress. `_ready`: heap of first offsets. `_changed`: for the next `take_change`; None for a finished run.
+    `_ended`: for the next `take_ended`.
     """
 
     def __init__(self, stored: Progress, counts: Counter[str]) -> None:
@@ -59,12 +63,13 @@ class Ledger:
         self._ready: list[int] = []
         self._changed: dict[int, Run | None] = {}
         self._counts = counts
-        while self.waiting.earliest_ms == 0:
-            self._wake(self.waiting.earliest())
+        self.keeps_order = False
+        self._ended: list[range] = []
+        self.unpark()
 
     def _place(self, run: Run) -> None:
         self._changed[run.first] = run
-        if run.cause or run.due_ms:
+        if run.cause or run.due_ms or self.keeps_order:
             self.waiting.put(run)
         else:
             self.runs[run.first] = run
@@ -74,8 +79,10 @@ class Ledger:
         self.runs[run.first] = self._changed[run.first] = run
 
     def _finish(self, first: int) -> None:
-        del self.runs[first]
+        run = self.runs.pop(first)
         self._changed[first] = None
+        if self.keeps_order:
+            self._ended.append(range(first, run.stop))
 
     def _split(self, first: int, offset: int) -> bool:
         """Divide a run if `offset` is inside it. The caller places the second part."""
@@ -96,6 +103,14 @@ class Ledger:
 
     def ready(self) -> list[Run]:
         return [self.runs[first] for first in self._ready]
+
+    @property
+    def ready_count(self) -> int:
+        return len(self._ready)
+
+    @property
+    def change_count(self) -> int:
+        return len(self._changed)
 
     # Delivery
 
@@ -131,16 +146,18 @@ class Ledger:
         insort(self.locks.setdefault(member, []), Lock(run.first, until_ms, counts))
         self.locked_records += run.stop - run.first
 
-    def reclaim(self, member: str, first: int, stop: int, until_ms: int, wall_ms: int) -> None:
-        """Lock those of these records that are ready or due, for a member that has them from an earlier delivery."""
+    def reclaim(self, member: str, first: int, stop: int, until_ms: int, wall_ms: int) -> list[Run]:
+        """Lock and return those of these records that are ready or due, for a member that has them from an earlier delivery."""
         for run in self.waiting.between(first, stop):
             if not run.cause and run.due_ms <= wall_ms:
-                self._wake(run)
+                self.wake(run, range(max(run.first, first), min(run.stop, stop)))
         self._ready.sort()  # it is still a heap
         span = slice(self._cut_ready(first), self._cut_ready(stop))
-        for offset in self._ready[span]:
-            self._lock(member, self.runs[offset], until_ms, prefetched=True)
+        runs = [self.runs[offset] for offset in self._ready[span]]
         del self._ready[span]
+        for run in runs:
+            self._lock(member, run, until_ms, prefetched=True)
+        return runs
 
     def _cut_ready(self, offset: int) -> int:
         """Divide the ready run around `offset`. Returns the number of ready runs before it. `_ready` must be sorted."""
@@ -210,8 +227,10 @@ class Ledger:
             self._counts["exhausted"] += run.stop - run.first
         elif delay_ms == NO_DELAY:
             delay_ms = settings.delay_ms(deliveries)
-        is_delayed = delay_ms > 0 and not cause
-        due_ms = wall_ms + delay_ms if is_delayed else 0
+        is_timed = not cause and (delay_ms > 0 or self.keeps_order)  # the order finds failed records by their time
+        due_ms = wall_ms + max(delay_ms, 0) if is_timed else 0
+        if cause and self.keeps_order:
+            self._ended.append(range(run.first, run.stop))
         del self.runs[run.first]
         self._place(Run(run.first, run.stop, deliveries, due_ms, cause))
 
@@ -241,7 +260,7 @@ class Ledger:
     # Waiting records
 
     def end_delays(self, wall_ms: int) -> None:
-        if self.next_due_ms() is None:
+        if self.keeps_order or self.next_due_ms() is None:
             return
         while self.waiting.earliest_ms <= wall_ms and len(self._ready) < RUNS_PER_STEP:
             self._wake(self.waiting.earliest())
@@ -250,6 +269,13 @@ class Ledger:
         self.waiting.pop(run.first)
         self.runs[run.first] = run
         heappush(self._ready, run.first)
+
+    def unpark(self) -> int:
+        """Make the first parked runs ready, whatever their keys. Returns their number."""
+        runs = list(islice(self.waiting.parked_runs(), RUNS_PER_STEP))
+        for run in runs:
+            self._wake(run)
+        return len(runs)
 
     def next_due_ms(self) -> int | None:
         """None while records that became due earlier are not delivered. Under load, lower offsets would overtake them again and again."""
@@ -282,7 +308,76 @@ class Ledger:
             self._finish(first)
         left = RUNS_PER_STEP
         while left and self.waiting.first_offset < log_start_offset:
-            lost += self._forget_waiting(self.waiting.first_offset, log_start_offset)
+            first = self.waiting.first_offset
+            count = self._forget_waiting(first, log_start_offset)
+            if self.keeps_order:
+                self._ended.append(range(first, first + count))
+            lost += count
             left -= 1
         self.totals.lost += lost
         return lost
+
+    # The order of keys
+
+    def begin_order(self) -> None:
+        """Take back all ready runs."""
+        self.keeps_order = True
+        for first in self._ready:
+            self.waiting.put(self.runs.pop(first))
+        self._ready = []
+
+    def end_order(self) -> None:
+        self.keeps_order = False
+        self._ended = []
+
+    def take_ended(self) -> list[range]:
+        """The records that were finished, given up or deleted since the last call."""
+        ended, self._ended = self._ended, []
+        return ended
+
+    def wake(self, run: Run, offsets: Sequence[int]) -> None:
+        """Make some records of a waiting run ready. `offsets` ascend."""
+        if not offsets:
+            return
+        self.waiting.pop(run.first)
+        rest = run.first
+        for first, stop in _spans(offsets):
+            if rest < first:
+                self._keep_waiting(run.part(rest, first))
+            self._store(run.part(first, stop))
+            heappush(self._ready, first)
+            rest = stop
+        if rest < run.stop:
+            self._keep_waiting(run.part(rest, run.stop))
+
+    def park(self, first: int, stop: int) -> None:
+        """Take the time from the waiting records from `first`, where a run begins, to before `stop`."""
+        for run in self.waiting.between(first, stop):
+            self._keep_waiting(Run(run.first, min(run.stop, stop), run.deliveries))
+            if stop < run.stop:
+                self._keep_waiting(run.part(stop, run.stop))
+
+    def _keep_waiting(self, run: Run) -> None:
+        self._changed[run.first] = run
+        self.waiting.put(run)
+
+    def nearby_ready(self, gap: int) -> Run:
+        """The offsets from the first ready run to the last one that follows without `gap` other records in between."""
+        first, *others = sorted(self._ready)
+        stop = self.runs[first].stop
+        for offset in others:
+            if offset - stop > gap:
+                break
+            stop = self.runs[offset].stop
+        return Run(first, stop)
+
+
+def _spans(offsets: Sequence[int]) -> Iterator[tuple[int, int]]:
+    """First and stop of each series of consecutive offsets."""
+    first = stop = offsets[0]
+    for offset in offsets:
+        if offset != stop:
+            yield first, stop
+            first = offset
+        stop = offset + 1
+    yield first, stop

@@ -27,6 +27,10 @@ READS_MAX = 8
 """Reads that one fetch waits for. So many queues keep their windows in any case, or one could be dropped before it is used."""
 LARGE_BYTES = 2 * READ_BYTES_MAX
 """Reads that may return a batch above this size take turns. A fetch waits for only one, and only one queue keeps its windows in any case."""
+READ_COST = 250
+"""Of starting a read, in the steps that a queue may take in one turn of the event loop."""
+NEARBY_BYTES = 64 << 10
+POSTPONED_MS = 500
 
 
 def _expander(context: ShareContext) -> Callable[[int, Buffer], Buffer]:
@@ -59,16 +63,22 @@ class _Opening:
         self._codec = codec
         self._expand = _expander(context)
         self.result: OpenBatch | None = None
+        self.postponed = False
 
     def run(self) -> None:
         try:
             self.result = OpenBatch(self._batch, bytes(self._expand(self._codec, self._batch[HEADER_BYTES:])))
-        except (CompressionError, KafkaError, IndexError, ValueError):
+        except KafkaError:
+            self.postponed = True
+        except (CompressionError, IndexError, ValueError):
             self.result = None  # the member gets the whole batch, and can reject it
 
 
 class Loader:
-    """`loaded()` is called when a read has ended. `error`: of the last read, until it is reported. `large`: it is busy with a large read."""
+    """`loaded()` is called when a read has ended. `error`: of the last read, until it is reported. `large`: it is busy with a large read.
+
+    `keeps_order`: the queue needs the keys of each batch, and comes back for the records that have waited for theirs.
+    """
 
     def __init__(self, partition: Partition, context: ShareContext, loaded: Callable[[], None]) -> None:
         self._partition = partition
@@ -81,6 +91,7 @@ class Loader:
         self.old: list[Window] = []
         self.busy = False
         self.large = False
+        self.keeps_order = False
         self.error = ErrorCode.NONE
 
     def find(self, offset: int) -> Window | None:
@@ -94,6 +105,8 @@ class Loader:
         return window is not None and len(window.data) > LARGE_BYTES
 
     def read_new(self, offset: int, read_committed: bool) -> None:
+        if self.keeps_order and self.new is not None and not self.is_lean():
+            self.old = [self.new, *self.old[: OLD_WINDOWS_MAX - 1]]
         self.new = None
         self._read(offset, self._ahead_bytes, read_committed, self._inspect)
 
@@ -101,6 +114,11 @@ class Loader:
         del self.old[0 if self.is_lean() else OLD_WINDOWS_MAX - 1 :]
         size = self._partition.available_bytes(run.first) - self._partition.available_bytes(run.stop)
         self._read(run.first, size, False, self._keep_old)
+
+    def nearby_records(self, offset: int) -> int:
+        """About so many records are cheaper to read along than to skip with a further read."""
+        partition = self._partition
+        return NEARBY_BYTES * (partition.high_watermark - offset) // max(partition.available_bytes(offset), 1)
 
     def open(self, window: Window, place: int) -> int:
         """Add a batch to `window.opened`. Returns the cost, or 0 if the caller must wait for `loaded`."""
@@ -117,6 +135,9 @@ class Loader:
         def done(error: BaseException | None) -> None:
             if error is not None:
                 self._context.warn("%s-%d: a batch cannot be divided, and is sent whole: %r", self._partition.topic, self._partition.index, error)
+            if job.postponed and self.keeps_order:
+                self._end_after(POSTPONED_MS)
+                return
             window.keep(place, job.result)
             self._end()
 
@@ -190,7 +211,7 @@ class Loader:
             return
         if search.postponed:
             if not window.runs:
-                self._end_after(500)
+                self._end_after(POSTPONED_MS)
                 return
             window.cut(window.runs[-1].stop)
         self.new = None if self._closed else window

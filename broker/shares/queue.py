@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import islice
 from typing import Protocol
 
 from broker.io.timer_wheel import Slot
 from broker.partition.partition import Partition
-from broker.partition.runs import Run
+from broker.partition.runs import NEVER, Run
 from broker.partition.shares import Progress
 from broker.partition.waiters import FetchWaiters
 from broker.shares.acknowledgements import Acknowledgement
@@ -15,8 +17,11 @@ from broker.shares.context import BLOCKED, EXPIRED, LOST, UNREADABLE, ShareConte
 from broker.shares.delivery import Acquired, Delivery, Demand
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs, Position
-from broker.shares.ledger import Ledger
-from broker.shares.loading import READS_MAX, Loader
+from broker.shares.keys import KeyReader
+from broker.shares.ledger import RUNS_PER_STEP, Ledger
+from broker.shares.lines import Longest
+from broker.shares.loading import READ_COST, READS_MAX, Loader
+from broker.shares.order import KeyOrder
 from broker.shares.settings import ShareSettings
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -26,7 +31,6 @@ TICK_MS = 250
 IDLE_MS = 2_000
 """Windows are dropped when nothing was delivered from them for this long."""
 RUNS_PER_TURN = 1_000
-READ_COST = RUNS_PER_TURN // 4
 LOOK_AHEAD_RECORDS = 1_000
 """While no member asks, the leader reads on until it knows so many due records. So delayed ones do not count as due."""
 STALLED_LOCKS = 2
@@ -50,6 +54,7 @@ class Queue:
 
     `inherited`: it comes from an earlier leader, and no worker that prefetches has asked yet. `_reclaim_until_ms`: such workers get nothing before.
     `letters_fail`: the last attempt to write its dead letters has failed. `token` stands for it among the node's `Reasons`.
+    `_order`: None unless the group keeps the order of keys. `_looked_ms`: the wall time of the last look for due records.
     """
 
     def __init__(self, group: str, stored: Progress, owner: Owner) -> None:
@@ -71,10 +76,13 @@ class Queue:
         self._used_ms = self._tick_ms = 0
         self._timer: Slot | None = None
         self._has_expired_locks = False
+        self._order: KeyOrder | None = None
+        self._looked_ms = 0
 
     def close(self) -> None:
         self.open = False
         self._loader.close()
+        self._end_order()
         if self._timer is not None:
             self._timer.pop(self._tick, None)
 
@@ -91,21 +99,36 @@ class Queue:
     def jobs(self) -> Jobs:
         ledger, waiting, totals = self.ledger, self.ledger.waiting, self.ledger.totals
         overdue = waiting.due_records(self._context.wall_time_ms())
-        due = overdue + sum(run.stop - run.first for run in ledger.ready()) + max(self.partition.high_watermark - ledger.end_offset, 0)
-        delayed = waiting.records - waiting.dead - overdue
-        return Jobs(due, delayed, ledger.locked_records, waiting.dead, totals.dead, totals.lost, totals.unreadable_times)
+        behind_key = 0 if self._order is None else min(self._order.lines.waiting, waiting.parked)  # a record in a line can also be delayed
+        longest = Longest() if self._order is None else self._order.lines.longest()
+        unread = max(self.partition.high_watermark - ledger.end_offset, 0)
+        return Jobs(
+            due=overdue + sum(run.stop - run.first for run in ledger.ready()) + waiting.parked - behind_key + unread,
+            delayed=waiting.records - waiting.dead - waiting.parked - overdue,
+            locked=ledger.locked_records,
+            dying=waiting.dead,
+            dead=totals.dead,
+            lost=totals.lost,
+            unreadable_times=totals.unreadable_times,
+            behind_key=behind_key,
+            hot_key_records=longest.records,
+            hot_key_offset=longest.offset,
+        )
 
     def position(self) -> Position:
         """The coordinator asks every few seconds, which also shows whether the queue moves."""
         self.trim()
         context, ledger, partition = self._context, self.ledger, self.partition
+        if not context.settings(self.group).keeps_order:
+            self._end_order()
         jobs, ready, end = self.jobs(), ledger.ready(), partition.high_watermark
         now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
         if ledger.moves != self._moves:
             self._moved_ms = now_ms
-        working = jobs.unfinished > jobs.delayed
+        working = jobs.unfinished > jobs.resting
         self._moves = ledger.moves if working else -1
-        due_offset = min([ledger.end_offset, *(run.first for run in ready if not run.due_ms)])
+        first_parked = islice(ledger.waiting.parked_runs(), 1)
+        due_offset = min([ledger.end_offset, *(run.first for run in (*ready, *first_parked) if not run.due_ms)])
         return Position(
             start_offset=max(min(ledger.end_offset, ledger.waiting.first_offset, *ledger.runs), partition.log_start_offset),
             end_offset=end,
@@ -126,6 +149,7 @@ class Queue:
             Obstacle.DISK_FULL: context.node.journal_full(),
             Obstacle.DEAD_LETTER_TOPIC: self.letters_fail and ledger.waiting.dead > 0,
             Obstacle.LOCK_LIMIT: ledger.locked_records >= settings.locks_max,
+            Obstacle.KEY_LIMIT: self._order is not None and self._order.is_full,
             Obstacle.RUN_LIMIT: needs_new_records and self._owner.room(self) <= 0,
             Obstacle.OPEN_TRANSACTION: needs_new_records and settings.read_committed and ledger.end_offset >= partition.last_stable_offset,
             Obstacle.SESSION_LIMIT: context.refuses_sessions(self.group),
@@ -141,8 +165,27 @@ class Queue:
         return self._context.overfull and self._owner.room(self) <= 0
 
     def available_bytes(self) -> int:
-        run = self.ledger.next_ready()
-        return self.partition.available_bytes(self.ledger.end_offset if run is None else run.first)
+        ledger = self.ledger
+        if ledger.waiting.parked:
+            return self.partition.available_bytes(ledger.waiting.first_offset)
+        run = ledger.next_ready()
+        return self.partition.available_bytes(ledger.end_offset if run is None else run.first)
+
+    # The order of keys
+
+    def _begin_order(self) -> None:
+        owner, loader = self._owner, self._loader
+        loader.keeps_order = True
+        loader.drop()  # a batch in them may count as unreadable only because the node was busy
+        keys = KeyReader(self.group, self.partition, self._context, loader)
+        self._order = KeyOrder(self.group, self.partition, self._context, self.ledger, keys, partial(owner.write, self.group), owner.waiters.wake)
+
+    def _end_order(self) -> None:
+        if self._order is not None:
+            self._order.close()
+            self._order = None
+            self._loader.keeps_order = False
+            self.ledger.end_order()
 
     # Delivery
 
@@ -156,7 +199,12 @@ class Queue:
         if demand.prefetches and self._awaits_holders():
             return Delivery()
         settings = context.settings(self.group)
-        ledger.end_delays(context.wall_time_ms())
+        if not settings.keeps_order:
+            self._end_order()
+        elif self._order is None:
+            self._begin_order()
+        self._looked_ms = context.wall_time_ms()
+        ledger.end_delays(self._looked_ms)
         self.trim()
         delivery = Delivery()
         effort = 0
@@ -182,7 +230,12 @@ class Queue:
         if ledger.locked_records >= settings.locks_max or (ledger.waiting.dead and self._overfull()):
             self._blocked = True
             return 0
+        order = self._order
+        if order is not None and (cost := order.step(self._looked_ms, bool(delivery.acquired))) is not None:
+            return cost
         run = ledger.next_ready()
+        if run is None and order is None and ledger.waiting.parked:
+            return 0 if delivery.acquired else ledger.unpark()  # the offsets of a response must ascend
         if run is None:
             return self._admit(settings)
         window = loader.find(run.first)
@@ -190,7 +243,7 @@ class Queue:
             return self._hand_out(run, window, demand, delivery, settings)
         if loader.busy or loader.error:
             return 0
-        loader.read_old(run)
+        loader.read_old(run if order is None else ledger.nearby_ready(loader.nearby_records(run.first)))
         return READ_COST
 
     def _admit(self, settings: ShareSettings) -> int:
@@ -213,12 +266,14 @@ class Queue:
             loader.read_new(ledger.end_offset, settings.read_committed)
             return READ_COST
         count = min(room, len(window.runs))
+        parked_before = ledger.waiting.parked
         for _ in range(count):
             ledger.admit(window.runs.popleft())
         if not window.runs:
             ledger.end_offset = window.stop
-        if self._count_unreadable(window) or ledger.next_ready() is None:
-            self._owner.write(self.group)  # no acknowledgement will carry this progress
+        has_parked_few = ledger.waiting.parked > parked_before and ledger.change_count < RUNS_PER_STEP
+        if self._count_unreadable(window) or not (ledger.ready_count or has_parked_few):
+            self._write()  # no acknowledgement will carry this progress
         return count + 1
 
     def look_ahead(self) -> None:
@@ -232,7 +287,7 @@ class Queue:
         needs_read = window is None or not window.covers(ledger.end_offset)
         if needs_read and self._loader.is_lean():
             return
-        knows_enough = sum(run.stop - run.first for run in ledger.ready()) >= LOOK_AHEAD_RECORDS
+        knows_enough = sum(run.stop - run.first for run in ledger.ready()) + ledger.waiting.parked >= LOOK_AHEAD_RECORDS
         if not knows_enough and self._admit(context.settings(self.group)):
             self._used_ms = context.clock.now_ms()
             self._arm()
@@ -255,7 +310,7 @@ class Queue:
         ledger, first = self.ledger, run.first
         if (existing := window.next_offset(first)) > first:
             ledger.skip(existing)
-            self._owner.write(self.group)
+            self._write()
             return 1
         room = min(demand.records, settings.portion(demand.asked, run.deliveries) - demand.taken)
         count = min(room, settings.locks_max - ledger.locked_records, run.stop - first)
@@ -308,8 +363,11 @@ class Queue:
             return
         self._awaits_holders()
         self._admit_below(missing[-1].stop, settings)
+        reclaimed: list[Run] = []
         for one in missing:
-            ledger.reclaim(member, one.first, one.stop, context.clock.now_ms() + settings.lock_ms, context.wall_time_ms())
+            reclaimed += ledger.reclaim(member, one.first, one.stop, context.clock.now_ms() + settings.lock_ms, context.wall_time_ms())
+        if self._order is not None:
+            self._order.notice_locks(reclaimed)
         self._arm()
 
     def _admit_below(self, stop: int, settings: ShareSettings) -> None:
@@ -384,13 +442,24 @@ class Queue:
                 self._context.warn(text, self.group, *facts)  # somebody has deleted them on purpose, as `celery purge` does
             else:
                 self._context.report(LOST, text, self.group, *facts, count=lost)
-            self._owner.write(self.group)
+            if self._order is not None:
+                self._order.lines.trim(partition.log_start_offset)
+            self._write()
         return bool(lost)
 
-    def _changed(self, done: Callable[[ErrorCode], None] | None = None) -> None:
+    def _write(self, done: Callable[[ErrorCode], None] | None = None) -> None:
+        if self._order is not None:
+            self._order.free_after_commit()
         self._owner.write(self.group, done)
+
+    def _has_work(self) -> bool:
+        """Whether a fetch that waits should look again."""
+        return self.ledger.ready_count > 0 or (self._order is not None and self._order.has_work(self._context.wall_time_ms()))
+
+    def _changed(self, done: Callable[[ErrorCode], None] | None = None) -> None:
+        self._write(done)
         self._arm()
-        if self._blocked or self.ledger.next_ready() is not None:
+        if self._blocked or self._has_work():
             self._blocked = False
             self._owner.waiters.wake()
 
@@ -400,7 +469,7 @@ class Queue:
         """An idle queue has no timer."""
         context, loader = self._context, self._loader
         delays = [TICK_MS] if self.ledger.locks or loader.busy or loader.new or loader.old else []
-        if (due_ms := self.ledger.next_due_ms()) is not None:
+        if (due_ms := self._next_due_ms()) is not None:
             delays.append(due_ms - context.wall_time_ms())
         if not delays:
             return
@@ -411,6 +480,13 @@ class Queue:
             self._timer.pop(self._tick, None)
         self._tick_ms, self._timer = tick_ms, context.wheel.add(min(delays), self._tick)
 
+    def _next_due_ms(self) -> int | None:
+        """With an order, only a fetch takes a due record out of the waiting ones. So one that was due at the last look needs no timer."""
+        if self._order is None:
+            return self.ledger.next_due_ms()
+        due_ms = self.ledger.waiting.earliest_ms
+        return due_ms if self._looked_ms < due_ms < NEVER else None
+
     def _tick(self) -> None:
         self._timer = None
         context, ledger = self._context, self.ledger
@@ -418,10 +494,11 @@ class Queue:
         if ledger.expire(self._settings(), now_ms, wall_ms):
             self._has_expired_locks = True
             self._changed()
+        self._looked_ms = wall_ms
         ledger.end_delays(wall_ms)
         self.look_ahead()
         if now_ms - self._used_ms >= IDLE_MS and not self._loader.busy:
             self._loader.drop()
-        if ledger.next_ready() is not None:
+        if self._has_work():
             self._owner.waiters.wake()
         self._arm()

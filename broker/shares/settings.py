@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from broker.settings.groups import GroupSettings
-from broker.settings.share_groups import RETENTION_HOLD
+from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
 
 
 class ShareSettings(NamedTuple):
@@ -20,6 +20,7 @@ class ShareSettings(NamedTuple):
     dead_letter_topic: str
     copies_records: bool
     holds_retention: bool
+    keeps_order: bool
 
     @staticmethod
     def of(group: GroupSettings) -> ShareSettings:
@@ -35,6 +36,7 @@ class ShareSettings(NamedTuple):
             dead_letter_topic=group.text("errors.deadletterqueue.topic.name"),
             copies_records=group.flag("errors.deadletterqueue.copy.record.enable"),
             holds_retention=group.flag(RETENTION_HOLD),
+            keeps_order=group.flag(KEY_ORDER),
         )
 
     def delay_ms(self, deliveries: int) -> int:

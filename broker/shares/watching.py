@@ -24,7 +24,7 @@ def judge(position: Position, group: ShareGroup | None, topic: TopicImage) -> Ju
     if position.error:
         return Judgement(LagStatus.STALLED, Obstacle.NO_LEADER)
     jobs = position.jobs
-    work = position.lag - (jobs.delayed if jobs else 0)
+    work = position.lag - (jobs.resting if jobs else 0)
     if work > 0 and not _has_readers(position, group, topic):
         return Judgement(LagStatus.STOPPED, _why_no_readers(group, topic), work)
     waiting = work - (jobs.locked if jobs else 0)

@@ -59,6 +59,7 @@ class Obstacle(StrEnum):
     SESSION_LIMIT = "session_limit"
     GROUP_LIMIT = "group_limit"
     LOCK_LIMIT = "lock_limit"
+    KEY_LIMIT = "key_limit"
     RUN_LIMIT = "run_limit"
     OPEN_TRANSACTION = "open_transaction"
     DEAD_LETTER_TOPIC = "dead_letter_topic"

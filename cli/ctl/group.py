@@ -8,6 +8,7 @@ import typer
 
 from cli.ctl import complete
 from cli.ctl.command import BOTH, KAFKA, WATCH, Answer, CommandError, Exit, Session, command, usage
+from cli.ctl.hot_keys import hot_key_line, hottest, read_hot_key
 from cli.ctl.lag import REASONS, of_group, waiting_lines
 from cli.ctl.output import counted, table
 from cli.ctl.times import duration
@@ -33,7 +34,8 @@ PARTITIONS = {
     "member": "MEMBER",
 }
 JOBS = {
-    name: name.replace("_", " ").upper() for name in ("topic", "partition", "due", "delayed", "locked", "dying", "dead", "lost", "unreadable_times")
+    name: name.replace("_", " ").upper()
+    for name in ("topic", "partition", "due", "behind_key", "delayed", "locked", "dying", "dead", "lost", "unreadable_times")
 }
 QUEUE_STATUS = {
     "warning": "has work that it cannot hand out",
@@ -89,12 +91,25 @@ def describe(session: Session, name: Name) -> Answer:
         columns = {field: heading for field, heading in PARTITIONS.items() if watched is not None or field not in ("behind", "status")}
         text += ["", *table([{**one, "behind": duration(one["lag_ms"])} for one in row["partitions"]], columns)]
     if row["type"] == "share" and row["partitions"]:
-        jobs = [one | one["jobs"] for one in row["partitions"] if one["jobs"]]
-        text += ["", *(table(jobs, JOBS) if jobs else ["The states of its jobs are unknown: they need the admin API, and take a few seconds."])]
+        text += ["", *_job_lines(session, row["partitions"])]
     if row["type"] == "streams" and row["members"]:
         tasks = [{**one, "active": " ".join(one["active_tasks"]), "standby": " ".join(one["standby_tasks"])} for one in row["members"]]
         text += ["", *table(tasks, TASKS)]
     return Answer(row, text)
+
+
+def _job_lines(session: Session, partitions: list[dict[str, Any]]) -> list[str]:
+    """Also adds `hot_key` to the partitions with the longest lines."""
+    jobs = [one | one["jobs"] for one in partitions if one["jobs"]]
+    if not jobs:
+        return ["The states of its jobs are unknown: they need the admin API, and take a few seconds."]
+    hot = hottest(partitions)
+    if not hot:
+        return table(jobs, {field: heading for field, heading in JOBS.items() if field != "behind_key"})
+    with session.kafka() as client:
+        for one in hot:
+            one["hot_key"] = read_hot_key(client, one)
+    return [*table(jobs, JOBS), "", *map(hot_key_line, hot)]
 
 
 def _type_line(row: dict[str, Any]) -> str:

@@ -27,6 +27,7 @@ QUEUE_REASONS = {
     "session_limit": "its leader has refused members at its limit of sessions; see group.share.max.share.sessions",
     "group_limit": "a partition or its node has reached the limit for share groups; delete unused ones",
     "lock_limit": "members hold share.partition.max.record.locks jobs of a partition; add partitions, or prefetch fewer",
+    "key_limit": "too many jobs wait for their keys, so its leader reads no further; kraft-ctl group describe shows the key",
     "run_limit": "its leader has reached the limit of delayed and failed jobs; see docs/guides/queues.md#limits",
     "open_transaction": "an open transaction comes before them; commit or abort it",
     "dead_letter_topic": "the dead-letter topic cannot be written; see kraft-ctl health",

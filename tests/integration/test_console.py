@@ -377,6 +377,23 @@ def test_a_dead_letter_goes_back_to_its_queue(console, cluster, client):
     expect(console.row("workers").get_by_role("cell").nth(5)).to_have_text("1")
 
 
+def test_a_queue_links_to_the_key_that_its_jobs_wait_for(console, cluster, client):
+    topics.create(client, "accounts", 1, 3, {})
+    Producer(client).write("accounts", [Record(0, START_MS, b"ann", value) for value in (b"open", b"deposit", b"close")])
+    topics.change_settings(client, "group", "tellers", {"share.auto.offset.reset": "earliest", "share.key.order.enable": "true"})
+    wait_applied(cluster)
+    settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "tellers", "share.acknowledgement.mode": "explicit"}
+    with closing(ShareConsumer(settings)) as consumer:
+        consumer.subscribe(["accounts"])
+        wait_until("the first job", lambda: consumer.poll(0.5))
+        console.open("groups/tellers?live=1")
+        waiting = console.page.get_by_title("Show the next record of the key with the most waiting jobs")
+        expect(waiting).to_have_text("2")
+        console.photograph("key-order")
+        waiting.click()
+        expect(console.page.locator("pre").first).to_have_text("deposit")
+
+
 def celery_task(name, number, *marks):
     envelope = {"headers": {"argsrepr": f"({number}, {LARGEST})", "kwargsrepr": "{'to': 'Zoë'}", "retries": 2, "eta": None}, "properties": {}}
     task_id = b"5c1f0b7e-%d" % number

@@ -147,7 +147,11 @@ def _notes(request: StructSchema, response: StructSchema) -> Roots:
     return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note), response
 
 
-_OWN_FIELDS = {"DescribeShareGroupOffsetsRequest": _due_records, "ShareAcknowledgeRequest": _notes, "ShareFetchRequest": _notes}
+def _notes_and_order(request: StructSchema, response: StructSchema) -> Roots:
+    return _notes(request, _after(response, "node_endpoints", _own(_field("keeps_order", "bool"))))
+
+
+_OWN_FIELDS = {"DescribeShareGroupOffsetsRequest": _due_records, "ShareAcknowledgeRequest": _notes, "ShareFetchRequest": _notes_and_order}
 
 
 def with_own_fields(pair: Pair) -> Pair:

@@ -35,10 +35,13 @@ def share_metrics(shares: ShareService) -> Iterator[Family]:
         jobs = queue.jobs()
         for outcome, count in (("dead", jobs.dead), ("lost", jobs.lost)):
             failed[queue.group, queue.partition.topic, outcome] += count
-        for state, count in (("due", jobs.due), ("locked", jobs.locked), ("delayed", jobs.delayed), ("dead", jobs.dying)):
+        pending = {"due": jobs.due, "locked": jobs.locked, "delayed": jobs.delayed, "behind_key": jobs.behind_key, "dead": jobs.dying}
+        for state, count in pending.items():
             states[queue.group, queue.partition.topic, state] += count
     samples = tuple(Sample({"group": group, "topic": topic, "state": state}, count) for (group, topic, state), count in states.items())
-    yield Family("chronik_share_pending_records", GAUGE, "Records that are due, locked, delayed, or dead and still without a letter.", samples)
+    yield Family(
+        "chronik_share_pending_records", GAUGE, "Records that are due, locked, delayed, behind their key, or dead without a letter.", samples
+    )
     samples = tuple(Sample({"group": group, "topic": topic, "outcome": outcome}, count) for (group, topic, outcome), count in failed.items())
     yield Family("chronik_share_failed_records", GAUGE, "Records that are dead or lost, since the group began or was reset.", samples)
 

@@ -4,11 +4,11 @@ import pytest
 
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import BrokerImage, MetadataImage
-from broker.metadata.levels import GROUP_KINDS
+from broker.metadata.levels import GROUP_KINDS, RELEASE_0_4, RELEASE_0_5
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.operations import ConfigChange, SetConfigs
 from broker.settings.groups import GroupSettings
-from broker.settings.share_groups import reset_duration_ms
+from broker.settings.share_groups import KEY_ORDER, reset_duration_ms
 from chronik._kafka.errors import KafkaError
 
 METRICS, GROUP = 16, 32
@@ -67,6 +67,12 @@ def test_a_changed_bound_limits_the_value_and_allows_other_changes():
 def test_nothing_is_stored_that_an_older_node_cannot_read():
     with pytest.raises(KafkaError, match="older version"):
         changed(GROUP, {SESSION: "50000"}, MetadataImage(brokers={1: BrokerImage(1, "", 0, "", feature_level=GROUP_KINDS - 1)}))
+
+
+def test_the_order_of_keys_is_refused_while_a_leader_could_ignore_it():
+    with pytest.raises(KafkaError, match="upgrade finalize"):
+        changed(GROUP, {KEY_ORDER: "true"}, MetadataImage(feature_level=RELEASE_0_4))
+    assert changed(GROUP, {KEY_ORDER: "true"}, MetadataImage(feature_level=RELEASE_0_5)).group_configs == {"g": {KEY_ORDER: "true"}}
 
 
 def test_at_the_limit_only_existing_resources_change():

@@ -25,12 +25,15 @@ def test_pages_agree_with_a_dictionary(seed, monkeypatch):
         if step % 50 == 0:
             table = RunTable.unpack(table.pack()).copy()
         runs = [plain[first] for first in sorted(plain)]
-        dead, alive = [run for run in runs if run.cause], [run for run in runs if not run.cause]
+        dead, alive = [run for run in runs if run.cause], [run for run in runs if run.due_ms]
+        parked = [run for run in runs if not run.cause and not run.due_ms]
         assert (list(table), len(table), list(table.dead_runs()), table.first_offset) == (runs, len(runs), dead, min(plain, default=NEVER))
-        sums = [sum(run.stop - run.first for run in part) for part in (runs, dead, [run for run in alive if run.due_ms <= 9])]
-        assert [table.records, table.dead, table.due_records(9)] == sums
+        sums = [sum(run.stop - run.first for run in part) for part in (runs, dead, parked, [run for run in alive if run.due_ms <= 9])]
+        assert [table.records, table.dead, table.parked, table.due_records(9)] == sums and list(table.parked_runs()) == parked
         low, high = step % 600, step % 600 + step % 97 + 1
         assert table.between(low, high) == [run for run in runs if run.stop > low and run.first < high]
+        assert table.find(low) == next((run for run in runs if run.first <= low < run.stop), None)
+        assert table.first_in_turn(low) == next((max(run.first, low) for run in runs if run.stop > low and run.takes_turn), NEVER)
         assert table.earliest() == min(alive, key=lambda run: run.due_ms) if alive else table.earliest_ms == NEVER
 
 

@@ -13,7 +13,7 @@ import { Reset } from "./reset";
 import { TOPIC } from "./topics";
 
 type Member = { member: string; client: string; host: string; instance?: string; active_tasks?: string[]; standby_tasks?: string[] };
-type Jobs = Record<"due" | "delayed" | "locked" | "dying" | "dead" | "lost" | "unreadable_times", Long>;
+type Jobs = Record<"due" | "delayed" | "locked" | "dying" | "dead" | "lost" | "unreadable_times" | "behind_key" | "hot_key_offset", Long>;
 type Progress = Record<"offset" | "end_offset" | "lag" | "lag_ms", Long | null>;
 type Partition = { topic: string; partition: number; client?: string; status?: string; jobs?: Jobs } & Progress;
 type Details = {
@@ -73,6 +73,23 @@ const JOBS: Column<Partition>[] = [
   numbers("Unreadable times", (row) => row.jobs?.unreadable_times),
 ];
 
+const waitsForKey = (row: Partition) => Number(row.jobs?.behind_key ?? 0) > 0;
+
+const hotKey = ({ topic, partition, jobs }: Partition) =>
+  withQuery(link("topics", topic), { start: "offset", at: jobs?.hot_key_offset ?? 0, partition, open: `${partition}-${jobs?.hot_key_offset}` });
+
+const BEHIND_KEY: Column<Partition> = {
+  ...numbers("Behind their key", (row) => row.jobs?.behind_key),
+  show: (row) =>
+    waitsForKey(row) ? (
+      <a href={hotKey(row)} title="Show the next record of the key with the most waiting jobs">
+        {count(row.jobs?.behind_key)}
+      </a>
+    ) : (
+      count(row.jobs?.behind_key)
+    ),
+};
+
 export function Group({ group }: { group: string }) {
   const details = useApi<Details>("group", { group });
   return (
@@ -91,7 +108,12 @@ export function Group({ group }: { group: string }) {
             />
             {type === "share" && (
               <Card title="Jobs">
-                <Table rows={partitions} columns={JOBS} id={(row) => `${row.topic}-${row.partition}`} empty={<Empty title="No jobs yet" />} />
+                <Table
+                  rows={partitions}
+                  columns={partitions.some(waitsForKey) ? [...JOBS, BEHIND_KEY] : JOBS}
+                  id={(row) => `${row.topic}-${row.partition}`}
+                  empty={<Empty title="No jobs yet" />}
+                />
               </Card>
             )}
             <Card title="Partitions">

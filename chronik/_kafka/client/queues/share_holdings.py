@@ -13,6 +13,8 @@ from chronik._kafka.sharing import NO_DELAY, Verdict
 
 GATHER_S = 0.025
 """An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
+ORDERED_GATHER_S = 0.002
+"""The same in a group that keeps the order of keys, where the next record of a key waits for the acknowledgement."""
 SURPLUS_S = 2.0
 """A record that the owner has not taken after this time goes back, for other members."""
 SUSPECT_DELIVERY = 4
@@ -62,6 +64,7 @@ class Holdings:
         self._taken: set[Job] = set()
         self._last_suspect: Job | None = None
         self._is_owner_away = False
+        self._gather_s = GATHER_S
         self._gathers_until_s = 0.0
 
     # The owner
@@ -134,6 +137,12 @@ class Holdings:
     def is_due(self, job: Job) -> bool:
         return job in self._due.get(job.source, ())
 
+    def pace(self, keeps_order: bool) -> None:
+        """Records have arrived. With an order, the next acknowledgement goes at once, so that only commits limit the rate of one key."""
+        self._gather_s = ORDERED_GATHER_S if keeps_order else GATHER_S
+        if keeps_order:
+            self._gathers_until_s = 0.0
+
     def add(self, job: Job, now_s: float) -> None:
         """A record has arrived. If it is here already, its lock was lost and has come back."""
         key = job.source, job.record.offset
@@ -157,7 +166,7 @@ class Holdings:
         return min((at_s for source, at_s in self.due_at.items() if source in sources), default=inf)
 
     def pop_due(self, sources: Collection[TopicIdPartition], now_s: float) -> list[Job]:
-        self._gathers_until_s = now_s + GATHER_S
+        self._gathers_until_s = now_s + self._gather_s
         jobs: list[Job] = []
         for source in [one for one in self._due if one in sources]:
             jobs += self._due.pop(source)

@@ -46,13 +46,14 @@ class _Sent(NamedTuple):
 class ShareSession:
     """All methods raise what `Connection` raises; the session is then unusable.
 
-    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none.
+    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none. `keeps_order`: the group does so for keys.
     """
 
     def __init__(self, connection: Connection, group: str, member: str) -> None:
         self.connection = connection
         self.is_fetching = False
         self.is_idle = False
+        self.keeps_order = False
         self.rests_until_s = 0.0
         self._group = group
         self._member = member
@@ -138,6 +139,7 @@ class ShareSession:
             self._unpack(results, answer)
             self.is_fetching = False
             self.is_idle = not answer.jobs
+            self.keeps_order = response.keeps_order
         return answer
 
     def _unpack(self, results: dict[tuple[bytes, int], share_fetch.PartitionData], answer: Answer) -> None:

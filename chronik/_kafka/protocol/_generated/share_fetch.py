@@ -12,6 +12,7 @@ _new = object.__new__
 _ZERO_UUID = bytes(16)
 _S_16s = Struct(">16s")
 _S_16sB = Struct(">16sB")
+_S_t = Struct(">?")
 _S_h = Struct(">h")
 _S_hB = Struct(">hB")
 _S_i = Struct(">i")
@@ -263,7 +264,7 @@ class NodeEndpoint(Structure):
 
 
 class ShareFetchResponse(Message):
-    __slots__ = ("throttle_time_ms", "error_code", "error_message", "acquisition_lock_timeout_ms", "responses", "node_endpoints")
+    __slots__ = ("throttle_time_ms", "error_code", "error_message", "acquisition_lock_timeout_ms", "responses", "node_endpoints", "keeps_order")
 
     api_key = 78
     min_version = 1
@@ -277,6 +278,7 @@ class ShareFetchResponse(Message):
     acquisition_lock_timeout_ms: int
     responses: list[ShareFetchableTopicResponse]
     node_endpoints: list[NodeEndpoint]
+    keeps_order: bool
 
     def __init__(
         self,
@@ -287,6 +289,7 @@ class ShareFetchResponse(Message):
         acquisition_lock_timeout_ms: int = 0,
         responses: list[ShareFetchableTopicResponse] = UNSET,
         node_endpoints: list[NodeEndpoint] = UNSET,
+        keeps_order: bool = False,
     ) -> None:
         self.throttle_time_ms = throttle_time_ms
         self.error_code = error_code
@@ -294,6 +297,7 @@ class ShareFetchResponse(Message):
         self.acquisition_lock_timeout_ms = acquisition_lock_timeout_ms
         self.responses = [] if responses is UNSET else responses
         self.node_endpoints = [] if node_endpoints is UNSET else node_endpoints
+        self.keeps_order = keeps_order
 
 
 def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
@@ -953,8 +957,25 @@ def _decode_share_fetch_response_v1(buffer, position, size):
         raise bad_length("ShareFetchResponse.node_endpoints", position, -1)
     _tags = buffer[position]
     position += 1
+    keeps_order = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("ShareFetchResponse's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("ShareFetchResponse's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                keeps_order = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ShareFetchResponse.keeps_order", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(ShareFetchResponse)
     item.throttle_time_ms = throttle_time_ms
     item.error_code = error_code
@@ -962,6 +983,7 @@ def _decode_share_fetch_response_v1(buffer, position, size):
     item.acquisition_lock_timeout_ms = acquisition_lock_timeout_ms
     item.responses = responses
     item.node_endpoints = node_endpoints
+    item.keeps_order = keeps_order
     return item, position
 
 
@@ -1092,7 +1114,18 @@ def _encode_share_fetch_response_v1(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_node_endpoint_list_v1(out, _items)
-    out.append(0)
+    if item.keeps_order:
+        _count = 0
+        _section = bytearray()
+        if item.keeps_order:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.keeps_order)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 ShareFetchResponse._decoders = (
