@@ -2,6 +2,7 @@
 
 Each worker is a process with the arguments SERVERS GROUP NAME. It reads the topic named like the group until its input ends, rejects bad records and
 releases flaky ones once. It prints `NAME got VALUE DELIVERIES` and `NAME confirmed VALUE`. All append to one file, which orders the events.
+Each client runs twice: the second group keeps the order of keys.
 """
 
 import shutil
@@ -21,6 +22,7 @@ from tests.processes import ProcessCluster, wait_until
 
 NEEDS = {"confluent-kafka": (), "franz-go": ("go",), "java": ("javac", "mvn")}
 KINDS = ("good", "good", "flaky", "good", "bad", "slow", "held")
+KEYS = 60
 SETTINGS = {
     "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1",
     "CHRONIK_KAFKA__GROUP_SHARE_HEARTBEAT_INTERVAL_MS": "1000",
@@ -40,18 +42,22 @@ def build(name, folder):
 
 
 class Application:
-    def __init__(self, cluster, group, folder, stack):
-        self.cluster, self.group, self.stack = cluster, group, stack
-        self.command = build(group, folder)
+    def __init__(self, cluster, name, folder, stack, keeps_order=False):
+        group = f"{name}-ordered" if keeps_order else name
+        self.cluster, self.group, self.stack, self.keeps_order = cluster, group, stack, keeps_order
+        self.command = build(name, folder)
         self.path = folder / f"{group}.events"
         self.output = stack.enter_context(self.path.open("ab", buffering=0))
         self.client = stack.enter_context(Client(parse_servers(cluster.bootstrap), 60))
         self.producer = Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True, "compression.type": "lz4", "log_level": 0})
         self.workers, self.sent = {}, set()
+        self.predecessors, self.last_of_key = {}, {}
         topics.create(self.client, group, 3, 3, {})
         topics.create(self.client, f"dlq.{group}", 1, 3, {"errors.deadletterqueue.group.enable": "true"})
         letters = {"errors.deadletterqueue.topic.name": f"dlq.{group}", "errors.deadletterqueue.copy.record.enable": "true"}
         topics.change_settings(self.client, "group", group, {"share.auto.offset.reset": "earliest", "share.redelivery.backoff.ms": "200", **letters})
+        if keeps_order:
+            topics.change_settings(self.client, "group", group, {"share.key.order.enable": "true"})
 
     def start(self, name):
         process = subprocess.Popen([*self.command, self.cluster.bootstrap, self.group, name], stdin=subprocess.PIPE, stdout=self.output)
@@ -68,8 +74,13 @@ class Application:
         for number in range(len(self.sent), len(self.sent) + count):
             kind = KINDS[number % len(KINDS)]
             headers = {"chronik.deliver.at": str(time.time_ns() // 10**6 + number % 1000)} if kind == "held" else {}
-            self.producer.produce(self.group, f"{kind}{number}", partition=number % 3, headers=headers)
-            self.sent.add(f"{kind}{number}")
+            key, value = str(number % KEYS), f"{kind}{number}"
+            self.producer.produce(self.group, value, key, partition=number % 3, headers=headers)
+            self.sent.add(value)
+            if self.keeps_order and key in self.last_of_key:
+                self.predecessors[value] = self.last_of_key[key]
+            if kind != "held":
+                self.last_of_key[key] = value
         assert self.producer.flush(60) == 0
 
     def step(self, what, action):
@@ -90,6 +101,8 @@ class Application:
             match line.split():
                 case name, "got", value, deliveries:
                     assert value not in confirmed, f"{name} got {value} after its acknowledgement"
+                    before = self.predecessors.get(value)
+                    assert before is None or before in worked, f"{name} got {value} before {before} was finished"
                     if deliveries != "1" or not value.startswith("flaky"):
                         worked.add(value)
                 case _, "confirmed", value:
@@ -142,11 +155,12 @@ def main(names):
             if not all(map(shutil.which, NEEDS[name])):
                 print(f"SKIPPED {name}: it needs {' and '.join(NEEDS[name])}")
                 continue
-            with ExitStack() as stack:
-                app = Application(cluster, name, Path(directory), stack)
-                come_and_go(app)
-                if name == "java":
-                    check_tool(app, java.Cluster(cluster, Path(directory)))
+            for keeps_order in (False, True):
+                with ExitStack() as stack:
+                    app = Application(cluster, name, Path(directory), stack, keeps_order)
+                    come_and_go(app)
+                    if app.group == "java":
+                        check_tool(app, java.Cluster(cluster, Path(directory)))
         assert cluster.surprises() == []
 
 

@@ -37,6 +37,9 @@ EFFECTS = {
     "queues": """
         confirmed redelivered dead_letters
     """,
+    "order": """
+        successors redelivered dead_letters
+    """,
     "mirrors": """
         copied aborted aborted_by_promotion killed_while_promoting
     """,

@@ -15,6 +15,7 @@ SHORT_RUNS = {
     "cleaning": (1, {}),
     "cluster": (4, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),
+    "order": (4, _FEW_EVENTS),
     "mirrors": (1, {}),
     "restores": (0, {"scene": "short"}),
 }

@@ -32,14 +32,20 @@ GROUP = {
 class QueueCluster(WholeCluster):
     """`coordinator`: the partition of the group, once it has its settings."""
 
+    group_settings = GROUP
+    new_deliveries = Deliveries
+
     def __init__(self, seed, **options):
         super().__init__(seed, **options)
         self.pace_us = min(self.pace_us, 200_000)
         self.coordinator, self.healing, self.deliveries = None, False, []
         self.members = []
         for process in self.nodes.values():
-            process.configure = lambda config: replace(config, kafka={**config.kafka, **BROKERS})
+            process.configure = self.configure
         self.scheduler.at(SECOND_US, self._prepare)
+
+    def configure(self, config):
+        return replace(config, kafka={**config.kafka, **BROKERS})
 
     def _prepare(self):
         serving = [process for process in self.nodes.values() if process.serving]
@@ -47,14 +53,14 @@ class QueueCluster(WholeCluster):
             self.coordinator = serving[0].image.topics["__consumer_offsets"].partitions[0].group_id
             return
         if len(serving) >= 3:
-            for request in (group_settings("g", GROUP), FindCoordinatorRequest(coordinator_keys=["g"])):
+            for request in (group_settings("g", self.group_settings), FindCoordinatorRequest(coordinator_keys=["g"])):
                 Wire(self.random.choice(serving)).send(request, lambda _: None)
         self.scheduler.at(STEP_US, self._prepare)
 
     def produce(self, name, topic_id, partitions):
         super().produce(name, topic_id, partitions)
         for producer in self.topics[name]:
-            self.deliveries.append(Deliveries(producer))
+            self.deliveries.append(self.new_deliveries(producer))
             for number in range(2):
                 self.members.append(Member(self, self.deliveries[-1], f"{producer.number}.{number}"))
 

@@ -23,14 +23,19 @@ class Deliveries:
         self.producer = producer
         self.accepted, self.finished, self.locks = set(), set(), {}
 
-    def delivered(self, offset, member, term, now_us):
+    def delivered(self, offset, value, member, term, now_us):
         name = f"{self.producer.history.name} offset {offset}"
         if offset in self.finished:
             raise Broken(f"DeliveredAfterAcknowledgement: {name}")
-        holder, held_in, until_us = self.locks.get(offset, (None, 0, 0))
-        if held_in >= term and now_us < until_us:  # locks end with their leader
+        if self.is_locked(offset, term, now_us):
+            holder, held_in, _ = self.locks[offset]
             raise Broken(f"LockedTwice: {name} by {holder} in term {held_in} and {member} in term {term}")
         self.locks[offset] = member, term, now_us + 1000 * (LOCK_MS - 5)
+
+    def is_locked(self, offset, term, now_us):
+        """Locks end with their leader."""
+        _, held_in, until_us = self.locks.get(offset, (None, 0, 0))
+        return held_in >= term and now_us < until_us
 
     def let_go(self, member, offsets):
         for offset in offsets:
@@ -119,6 +124,6 @@ class Member:
         for offset, count in acquired(part):
             if values.get(offset) not in self.producer.history.sent:
                 raise Broken(f"MissingRecord: {self.producer.history.name} offset {offset} is locked, but not in the response")
-            self.deliveries.delivered(offset, self.name, term, self.cluster.scheduler.now_us)
+            self.deliveries.delivered(offset, values[offset], self.name, term, self.cluster.scheduler.now_us)
             self.cluster.counts["redelivered"] += count > 1
         return [offset for offset, _ in acquired(part)]

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from broker.partition.runs import Run
 from broker.partition.shares import Change
 from broker.shares.ledger import Ledger
+from broker.shares.lines import Lines
+from broker.shares.order import KeyOrder
 from broker.shares.queues import PartitionQueues
 from chronik._kafka.errors import ErrorCode
 from tests.simulation.mutation import Mutant
@@ -31,4 +34,49 @@ QUEUE_MUTANTS = {
     "queues: an acknowledgement is confirmed before it is written": Mutant(_confirmed_without_a_write, "DeliveredAfterAcknowledgement"),
     "queues: unfinished records are not stored": Mutant(_holes_count_as_finished),
     "queues: locks end early": Mutant(_locks_end_early, "LockedTwice"),
+}
+
+
+def _freed_before_the_commit():
+    return [(KeyOrder, "free_after_commit", lambda order: order._free(order._ledger.take_ended(), ErrorCode.NONE))]
+
+
+def _scan_skips_failed_records():
+    return [(Run, "takes_turn", property(lambda run: not run.cause and not run.due_ms))]
+
+
+def _failure_frees_the_key():
+    original = Ledger._unlock
+
+    def unlock(ledger, lock, *arguments):
+        ledger._ended.append(range(lock.first, ledger.runs[lock.first].stop))
+        original(ledger, lock, *arguments)
+
+    return [(Ledger, "_unlock", unlock)]
+
+
+def _delivery_frees_the_key():
+    original = Ledger.lock
+
+    def lock(ledger, member, stop, *arguments):
+        ledger._ended.append(range(ledger.next_ready().first, stop))
+        original(ledger, member, stop, *arguments)
+
+    return [(Ledger, "lock", lock)]
+
+
+def _lines_never_move():
+    def pass_turns(lines):
+        lines.freed = []
+        return []
+
+    return [(Lines, "pass_turns", pass_turns)]
+
+
+ORDER_MUTANTS = {
+    "order: a key is free before the commit": Mutant(_freed_before_the_commit, "KeyReordered", seed=4),
+    "order: a new leader ignores the keys of failed records": Mutant(_scan_skips_failed_records, "KeyReordered"),
+    "order: a failure frees the key": Mutant(_failure_frees_the_key),
+    "order: a delivery frees the key": Mutant(_delivery_frees_the_key, "KeyInUse"),
+    "order: a free key is not passed on": Mutant(_lines_never_move),
 }

@@ -48,7 +48,7 @@ class Producer:
         self.values = [b"%d:%d:%s" % (self.number, self.sent + n, padding) for n in range(random.choice((1, 1, 3)))]
         self.sent += len(self.values)
         self.history.sent.update(self.values)
-        records = [Record(0, WALL_MS + self.cluster.scheduler.now_us // 1000, value[:12], value) for value in self.values]
+        records = [Record(0, WALL_MS + self.cluster.scheduler.now_us // 1000, self.cluster.key_of(value), value) for value in self.values]
         self.batch = bytes(build_batch(records, producer=(1000 + self.number, 0, self.sequence)))
         self.send()
 

@@ -173,6 +173,9 @@ class WholeCluster:
         """Whether payloads may change. They do not, because every record has another key."""
         return False
 
+    def key_of(self, value: bytes) -> bytes:
+        return value[:12]
+
     def partition_count(self, name: str) -> int:
         return len(self.topics[name])
 
