@@ -21,13 +21,17 @@ EVENTS = {
 
 
 class Acknowledgement(NamedTuple):
-    """A verdict on the records from `first` to before `stop`. `reason` is for their dead letters; `delay_ms` replaces the backoff."""
+    """A verdict on the records from `first` to before `stop`. `reason` is for their dead letters; `delay_ms` replaces the backoff.
+
+    `is_postponed`: a release that is no failure, so a repeated delivery does not count.
+    """
 
     first: int
     stop: int
     verdict: Verdict
     reason: str = ""
     delay_ms: int = NO_DELAY
+    is_postponed: bool = False
 
 
 class Batch(Protocol):
@@ -36,6 +40,7 @@ class Batch(Protocol):
     acknowledge_types: list[int]
     reason: str
     delay_ms: int
+    is_postponed: bool
 
 
 def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Acknowledgement]:
@@ -54,6 +59,6 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
             if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
-            found.append(Acknowledgement(first, stop, Verdict(kind), batch.reason, batch.delay_ms))
+            found.append(Acknowledgement(first, stop, Verdict(kind), batch.reason, batch.delay_ms, batch.is_postponed))
             first = stop
     return found

@@ -171,21 +171,22 @@ class Ledger:
     def acknowledge(self, member: str, acknowledgements: Sequence[Acknowledgement], settings: ShareSettings, now_ms: int, wall_ms: int) -> None:
         """Apply all or none. Raises KafkaError unless `member` holds each record."""
         locks = self.locks.get(member, [])
-        for first, stop, verdict, _, _ in acknowledgements:
+        for first, stop, verdict, *_ in acknowledgements:
             missing = self.first_not_held(member, first, stop)
             if missing is not None:
                 text = f"This member does not hold offset {missing}: the lock has expired, the leader has changed, or it was acknowledged before."
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, text)
             if verdict.keeps_lock and not settings.renewable:
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Locks cannot be renewed: the group has share.renew.acknowledge.enable=false.")
-        for first, stop, verdict, _, delay_ms in acknowledgements:
+        for first, stop, verdict, _, delay_ms, is_postponed in acknowledgements:
             span = slice(self._cut(locks, first), self._cut(locks, stop))
             if verdict.keeps_lock:
                 begins = verdict == Verdict.BEGIN
                 locks[span] = [Lock(lock.first, now_ms + settings.lock_ms, lock.counts or begins) for lock in locks[span]]
             else:
                 for lock in locks[span]:
-                    self._unlock(lock, verdict, settings, wall_ms, delay_ms)
+                    is_free = is_postponed and self.runs[lock.first].deliveries > 0  # without a delivery, it would pass for a delayed record
+                    self._unlock(lock._replace(counts=False) if is_free else lock, verdict, settings, wall_ms, delay_ms)
                 del locks[span]
             self._counts[EVENTS[verdict]] += stop - first
             self.moves += verdict != Verdict.RELEASE

@@ -18,6 +18,8 @@ A repeated delivery counts only after `Verdict.BEGIN`, and the worker can take i
 RECLAIM_MS = 2_000
 """A new leader delivers nothing to such workers for this long, so that they can take their locks back first."""
 
+DELIVER_AT = "chronik.deliver.at"
+"""The header of a record that share groups get only from a certain time on."""
 NO_DELAY = -1
 """In an acknowledgement: the group's backoff applies."""
 DELAY_MS_MAX = 365 * 86_400_000

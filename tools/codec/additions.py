@@ -143,7 +143,7 @@ def _due_records(request: StructSchema, response: StructSchema) -> Roots:
 
 
 def _notes(request: StructSchema, response: StructSchema) -> Roots:
-    note = _own(_field("reason", "string")), _own(_field("delay_ms", "int64", default=-1), 1)
+    note = _own(_field("reason", "string")), _own(_field("delay_ms", "int64", default=-1), 1), _own(_field("is_postponed", "bool"), 2)
     return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note), response
 
 

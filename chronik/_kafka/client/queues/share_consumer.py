@@ -19,7 +19,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.queues.share_holdings import Holdings, Job
 from chronik._kafka.client.queues.share_membership import Prepare
-from chronik._kafka.client.queues.share_pump import SharePump
+from chronik._kafka.client.queues.share_pump import OnError, SharePump
 from chronik._kafka.sharing import DELAY_MS_MAX, Verdict, shortened
 
 BEGIN_S = 1.0
@@ -35,11 +35,14 @@ def _native(name: str) -> Any:
 
 class ShareConsumer:
     """`on_jobs` is called on any thread when `take` may have a job. `client` is only a pattern for the consumer's own clients.
+    `on_error` gets each error after which the consumer tries again, on the consumer's thread.
 
     The lock is reentrant, because a signal handler may stop the consumer. Nobody waits for anything while holding it.
     """
 
-    def __init__(self, client: Client, group: str, prepare: Prepare, on_jobs: Callable[[], None], log: logging.Logger) -> None:
+    def __init__(
+        self, client: Client, group: str, prepare: Prepare, on_jobs: Callable[[], None], log: logging.Logger, on_error: OnError | None = None
+    ) -> None:
         self._on_jobs = on_jobs
         self._holdings = Holdings()
         self._lock = _native("RLock")()
@@ -52,7 +55,7 @@ class ShareConsumer:
         self._running.acquire()
 
         def make_pump() -> SharePump:
-            return SharePump(client, group, prepare, self._holdings, self._lock, self._wakeup, on_jobs, self._notice_sent, log)
+            return SharePump(client, group, prepare, self._holdings, self._lock, self._wakeup, on_jobs, self._notice_sent, log, on_error)
 
         _native("start_new_thread")(self._run, (make_pump,))
 
@@ -100,12 +103,13 @@ class ShareConsumer:
         with self._lock:
             self._awaited.pop(job, None)
 
-    def settle(self, job: Job, verdict: Verdict, *, reason: str | None = None, delay_ms: int | None = None) -> None:
+    def settle(self, job: Job, verdict: Verdict, *, reason: str | None = None, delay_ms: int | None = None, counts: bool = True) -> None:
         """Accept, release or reject a job. The leader hears of it soon after.
 
         `reason` becomes the message of the dead letter, if this verdict makes one. With RELEASE, `delay_ms` replaces the group's backoff, up to
-        a year. Brokers before 0.5.0 ignore both.
+        a year, and without `counts` only a first delivery counts as failed. Brokers before 0.5.0 ignore all three.
         """
+        job.is_postponed = not counts
         if reason:
             job.reason = shortened(reason)
         if delay_ms is not None:

@@ -31,7 +31,7 @@ class TopicIdPartition(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class Job:
-    """A delivered record. `verdict`: what the leader hears next, with `reason` and `delay_ms`.
+    """A delivered record. `verdict`: what the leader hears next, with `reason`, `delay_ms` and `is_postponed`.
 
     `is_doubtful`: it was in a refused request, and is now sent alone. `is_repeated`: its final verdict may have arrived before.
     """
@@ -45,6 +45,7 @@ class Job:
     is_repeated: bool = False
     reason: str = ""
     delay_ms: int = NO_DELAY
+    is_postponed: bool = False
 
 
 class Holdings:

@@ -34,6 +34,8 @@ WARN_EVERY_S = 30.0
 QUIET_S = 5.0
 """Temporary errors are reported when they have lasted this long."""
 
+OnError = Callable[[Exception], None]
+
 
 class _Link:
     """The way to one leader. `sources`: the partitions of interest that it leads. `fetched`: those of them that are subscribed."""
@@ -59,6 +61,7 @@ class SharePump:
         on_jobs: Callable[[], None],
         on_sent: Callable[[], None],
         log: logging.Logger,
+        on_error: OnError | None = None,
     ) -> None:
         self._client = client
         self._group = group
@@ -69,6 +72,7 @@ class SharePump:
         self._on_jobs = on_jobs
         self._on_sent = on_sent
         self._log = log
+        self._on_error = on_error
         self._membership = ShareMembership(client, group, self._member, prepare, wakeup, self._report)
         self._selector = selectors.DefaultSelector()
         self._selector.register(wakeup, selectors.EVENT_READ)
@@ -286,6 +290,8 @@ class SharePump:
 
     def _report(self, error: Exception) -> None:
         """Warn of each error at most every `WARN_EVERY_S`, and not of an election that ends soon."""
+        if self._on_error is not None:
+            self._on_error(error)
         now_s = time.monotonic()
         first_s, last_s = self._troubled_s
         if now_s - last_s > QUIET_S:

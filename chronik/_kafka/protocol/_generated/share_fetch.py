@@ -33,13 +33,14 @@ _S_qqhx = Struct(">qqhx")
 
 
 class AcknowledgementBatch(Structure):
-    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms")
+    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed")
 
     first_offset: int
     last_offset: int
     acknowledge_types: list[int]
     reason: str
     delay_ms: int
+    is_postponed: bool
 
     def __init__(
         self,
@@ -49,12 +50,14 @@ class AcknowledgementBatch(Structure):
         acknowledge_types: list[int] = UNSET,
         reason: str = '',
         delay_ms: int = -1,
+        is_postponed: bool = False,
     ) -> None:
         self.first_offset = first_offset
         self.last_offset = last_offset
         self.acknowledge_types = [] if acknowledge_types is UNSET else acknowledge_types
         self.reason = reason
         self.delay_ms = delay_ms
+        self.is_postponed = is_postponed
 
 
 class FetchPartition(Structure):
@@ -320,6 +323,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         position += 1
         reason = ''
         delay_ms = -1
+        is_postponed = False
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -351,6 +355,11 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
                     position += 8
                     if position != _tag_end:
                         raise bad_tag("AcknowledgementBatch.delay_ms", position, _tag_end)
+                elif _tag == 10002:
+                    is_postponed = _S_t.unpack_from(buffer, position)[0]
+                    position += 1
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.is_postponed", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(AcknowledgementBatch)
@@ -359,6 +368,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         item.acknowledge_types = acknowledge_types
         item.reason = reason
         item.delay_ms = delay_ms
+        item.is_postponed = is_postponed
         append(item)
     return items, position
 
@@ -520,7 +530,7 @@ def _encode_acknowledgement_batch_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             out += pack_numbers(_items, "b")
-        if item.reason != '' or item.delay_ms != -1:
+        if item.reason != '' or item.delay_ms != -1 or item.is_postponed:
             _count = 0
             _section = bytearray()
             if item.reason != '':
@@ -539,6 +549,11 @@ def _encode_acknowledgement_batch_list_v1(out, items):
                 _body = bytearray()
                 _body += _S_q.pack(item.delay_ms)
                 write_tag(_section, 10001, _body)
+            if item.is_postponed:
+                _count += 1
+                _body = bytearray()
+                _body += _S_t.pack(item.is_postponed)
+                write_tag(_section, 10002, _body)
             write_uvarint(out, _count)
             out += _section
         else:
