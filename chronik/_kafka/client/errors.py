@@ -27,6 +27,7 @@ class Cause(Enum):
     NO_LEADER = auto()
     TOO_LARGE = auto()
     TOO_FEW_NODES = auto()
+    BUFFER_FULL = auto()
 
 
 Advice = Mapping[Cause, str]

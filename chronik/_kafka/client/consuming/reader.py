@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
@@ -25,7 +25,8 @@ class Reader:
     def __init__(self, client: Client, topic: str, partitions: list[int]) -> None:
         self._topic = topic
         self._patience_s = client.seconds
-        self._fetcher = Fetcher(client, topic_ids={topic: bytes(client.topic(topic).topic_id)})
+        self.topic_id = bytes(client.topic(topic).topic_id)
+        self._fetcher = Fetcher(client, topic_ids={topic: self.topic_id})
         tps = [(topic, number) for number in partitions]
         self.first = {number: offset for (_, number), offset in list_offsets(client, dict.fromkeys(tps, EARLIEST)).items()}
         self.ends = {number: offset for (_, number), offset in list_offsets(client, dict.fromkeys(tps, LATEST), READ_COMMITTED).items()}
@@ -36,8 +37,13 @@ class Reader:
 
         A broker answers without records while it waits for a slow disk or bucket. Without `follow`, that may last for the client's timeout.
         """
+        return (found for found in self.steps(dict(offsets), follow) if found)
+
+    def steps(self, offsets: dict[int, int], follow: bool) -> Generator[list[Found], None, None]:
+        """Like `read`, but it also yields when a response has no records, and moves `offsets` past what it has yielded."""
+        offsets |= {number: max(offset, self.first[number]) for number, offset in offsets.items()}
         with self._fetcher:
-            yield from self._read({number: max(offset, self.first[number]) for number, offset in offsets.items()}, follow)
+            yield from self._read(offsets, follow)
 
     def _read(self, offsets: dict[int, int], follow: bool) -> Iterator[list[Found]]:
         progress_s = time.monotonic()
@@ -49,6 +55,7 @@ class Reader:
             fetched = self._fetcher.fetch({(self._topic, number): offset for number, offset in left.items()})
             if not fetched and self._fetcher.throttled:
                 progress_s = time.monotonic()
+                yield []
                 continue
             for tp, found in fetched:
                 number = tp[1]
@@ -65,6 +72,8 @@ class Reader:
                 tps = ", ".join(f"{self._topic}-{number} from offset {offset}" for number, offset in left.items())
                 text = f"no broker has returned the records of {tps} for {self._patience_s:g} s; check the cluster's health, or raise the timeout"
                 raise RefusedError(text, ErrorCode.REQUEST_TIMED_OUT)
+            else:
+                yield []
 
     def last(self, count: int) -> list[Found]:
         """The newest `count` records of all partitions together. Each partition keeps its order; time decides between partitions."""

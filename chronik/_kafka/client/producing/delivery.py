@@ -49,6 +49,10 @@ class Delivery:
         self.timeout_s = timeout_s
         self.deadline_s = self.sent_s + timeout_s
         """Each acknowledgement moves it, so a delivery of any size ends in time."""
+        self.size_bytes = 0
+        """Its share of the producer's buffer."""
+        self.listeners: list[Callable[[Delivery], None]] = []
+        """Called at its end, on any thread, under the sender's lock."""
         self._give_up = give_up
         self._unfinished = len(records)
         self._running = threading.Lock()
@@ -103,3 +107,5 @@ class Delivery:
         self._unfinished -= count
         if not self._unfinished:
             self._running.release()
+            for listener in self.listeners:
+                listener(self)

@@ -98,7 +98,7 @@ class PartitionQueue:
         for chunk in self.chunks:
             start = len(batch.records)
             for record in chunk.records:
-                size_bytes = _size(record)
+                size_bytes = size_of(record)
                 if batch.records and batch.size_bytes + size_bytes > self._batch_bytes:
                     break
                 batch.records.append(record)
@@ -192,6 +192,7 @@ def _unknown_result(error: Exception) -> UnknownResultError:
     return UnknownResultError(f"{error}; the records may have been written", cause)
 
 
-def _size(record: Record) -> int:
+def size_of(record: Record) -> int:
+    """At least its bytes in a batch."""
     headers = sum(len(name) + len(value or b"") + 8 for name, value in record.headers) if record.headers else 0
     return 32 + len(record.key or b"") + len(record.value or b"") + headers

@@ -8,12 +8,13 @@ from __future__ import annotations
 import os
 import time
 import weakref
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Self
 
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.delivery import Delivery, Written
+from chronik._kafka.client.producing.patience import Patience
 from chronik._kafka.client.producing.sender import Sender
 from chronik._kafka.records.reader import Record
 
@@ -28,19 +29,28 @@ class Producer:
     producer id, and never repeats a request that may have been executed.
     """
 
-    def __init__(self, client: Client, codec: int = 0, creates_topics: bool = False, is_idempotent: bool = True) -> None:
-        self._timeout_s = client.seconds
-        self._new_sender = partial(Sender, client.another(), codec, creates_topics, is_idempotent)
+    def __init__(
+        self, client: Client, codec: int = 0, creates_topics: bool = False, is_idempotent: bool = True, patience: Patience | None = None
+    ) -> None:
+        self._timeout_s = client.seconds if patience is None else patience.timeout_s
+        self._new_sender = partial(Sender, client.another(), codec, creates_topics, is_idempotent, patience)
         self._senders: dict[int, Sender] = {}
         """By process id, because some web servers fork without Python's hooks."""
         weakref.finalize(self, _stop, self._senders).atexit = False  # an exit handler may still write
 
-    def send(self, topic: str, records: Sequence[Record], partitions: Sequence[int | None] = ()) -> Delivery:
-        """Does not wait. `partitions`: one for each record, or None where its key decides. Keep the producer until the delivery has ended."""
+    def send(
+        self, topic: str, records: Sequence[Record], partitions: Sequence[int | None] = (), on_end: Callable[[Delivery], None] | None = None
+    ) -> Delivery:
+        """Does not wait. `partitions`: one for each record, or None where its key decides. Keep the producer until the delivery has ended.
+
+        `on_end` must not block. A caller that relies on it, and does not wait, calls `give_up_overdue` from time to time.
+        """
         if partitions and len(partitions) != len(records):
             raise ValueError(f"{len(records)} records have {len(partitions)} partitions")
         sender = self._sender()
         delivery = Delivery(topic, records, partitions or [None] * len(records), self._timeout_s, sender.give_up)
+        if on_end is not None:
+            delivery.listeners.append(on_end)
         if records:
             sender.add(delivery)
         return delivery
@@ -48,6 +58,10 @@ class Producer:
     def write(self, topic: str, records: Sequence[Record], partitions: Sequence[int | None] = ()) -> list[Written]:
         """Send, and wait until all in-sync replicas have the records. Raises ClientError."""
         return self.send(topic, records, partitions).result()
+
+    def give_up_overdue(self) -> None:
+        """End the deliveries whose time is over. The producer's own thread is late with that while it waits for a silent broker."""
+        self._sender().give_up_overdue()
 
     def close(self) -> None:
         """Deliveries that have not ended fail. Waits up to `CLOSE_S` for the threads, so that the process can fork safely."""

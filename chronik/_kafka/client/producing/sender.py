@@ -13,10 +13,11 @@ from typing import NamedTuple
 
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata
-from chronik._kafka.client.errors import ClientError, InvalidResponseError, LeaderRefusedError, refusal
+from chronik._kafka.client.errors import Cause, ClientError, InvalidResponseError, LeaderRefusedError, RefusedError, refusal
 from chronik._kafka.client.producing.delivery import Delivery
 from chronik._kafka.client.producing.identity import Epochs, request_identity
-from chronik._kafka.client.producing.partition_queue import Batch, PartitionQueue
+from chronik._kafka.client.producing.partition_queue import Batch, PartitionQueue, size_of
+from chronik._kafka.client.producing.patience import Patience
 from chronik._kafka.client.producing.request import EncodedBatch, produce
 from chronik._kafka.client.producing.topic_queue import TopicQueue
 from chronik._kafka.errors import ErrorCode
@@ -28,6 +29,8 @@ REQUEST_BYTES = 8 << 20
 TICK_S = 0.5
 IDLE_S = 300.0
 """Brokers close an idle connection after ten minutes."""
+DELIVERY_BYTES = 1024
+"""The memory of a delivery, besides its records."""
 
 Outcome = int | Exception
 """The base offset of a batch, or why it was not acknowledged."""
@@ -44,10 +47,12 @@ class Sender:
     `_busy`: the topics that may have deliveries. `_workers`: by node id; None is the one for metadata.
     """
 
-    def __init__(self, client: Client, codec: int, creates_topics: bool, is_idempotent: bool) -> None:
+    def __init__(self, client: Client, codec: int, creates_topics: bool, is_idempotent: bool, patience: Patience | None) -> None:
         self._client = client
         self._codec = codec
         self._creates_topics = creates_topics
+        self._patience = patience
+        self._waiting_bytes = 0
         self._epochs = Epochs(is_idempotent)
         self._lock = threading.RLock()
         self._topics: dict[str, TopicQueue] = {}
@@ -61,6 +66,8 @@ class Sender:
                 raise ClientError("the producer is closed")
             if None not in self._workers:
                 self._wake(None)
+            if self._patience is not None:
+                self._reserve(delivery, self._patience.buffer_bytes)
             now_s = time.monotonic()
             name = delivery.topic
             if name not in self._topics:
@@ -76,6 +83,11 @@ class Sender:
             if delivery.topic in self._busy:
                 self._busy[delivery.topic].give_up(lambda one: one is delivery)
 
+    def give_up_overdue(self) -> None:
+        with self._lock:
+            for topic in self._busy.values():
+                topic.give_up_overdue(time.monotonic())
+
     def close(self) -> list[threading.Thread]:
         """Fail the remaining deliveries. Returns the threads, each of which ends after its present request."""
         with self._lock:
@@ -85,6 +97,16 @@ class Sender:
             for worker in self._workers.values():
                 worker.has_work.notify()
             return [worker.thread for worker in self._workers.values()]
+
+    def _reserve(self, delivery: Delivery, buffer_bytes: int) -> None:
+        delivery.size_bytes = DELIVERY_BYTES + sum(map(size_of, delivery.records))
+        if self._waiting_bytes and self._waiting_bytes + delivery.size_bytes > buffer_bytes:
+            raise ClientError(f"write records to {delivery.topic}: {buffer_bytes >> 20} MiB of records are waiting already", Cause.BUFFER_FULL)
+        self._waiting_bytes += delivery.size_bytes
+        delivery.listeners.append(self._free)
+
+    def _free(self, delivery: Delivery) -> None:
+        self._waiting_bytes -= delivery.size_bytes
 
     # Threads
 
@@ -191,12 +213,13 @@ class Sender:
         while topics := self._wait_for_topics():
             asked_s = time.monotonic()
             found = self._read_metadata(client, [topic.name for topic in topics])
+            outlasts_outage = self._patience is not None and client.cluster_id is not None
             with self._lock:
                 for topic in topics:
                     result = found if isinstance(found, Exception) else found[topic.name]
                     if topic.is_replaced_by(result):
                         self._epochs.renounce()  # the whole cluster may be new, with the same configured id
-                    topic.refresh(result, asked_s)
+                    topic.refresh(result, asked_s, outlasts_outage)
                     self._dispatch(topic, time.monotonic())
 
     def _wait_for_topics(self) -> list[TopicQueue]:
@@ -226,7 +249,7 @@ class Sender:
                 del self._busy[name]
         self._topics = {name: topic for name, topic in self._topics.items() if name in self._busy or now_s - topic.used_s < IDLE_S}
 
-    def _read_metadata(self, client: Client, names: list[str]) -> Mapping[str, TopicMetadata] | Exception:
+    def _read_metadata(self, client: Client, names: list[str]) -> Mapping[str, TopicMetadata | Exception] | Exception:
         """Also gets a producer id if one is needed. A topic that is missing or forbidden says more than a refused id."""
         try:
             found = client.snapshot(names, create=self._creates_topics).topics
@@ -237,7 +260,17 @@ class Sender:
                 self._epochs.begin(request_identity(client), client.cluster_id)
         except Exception as error:  # noqa: BLE001 - the callers get it
             return error
-        return found
+        return {name: self._maybe_create(client, topic) for name, topic in found.items()}
+
+    def _maybe_create(self, client: Client, topic: TopicMetadata) -> TopicMetadata | Exception:
+        """A topic that was requested has no leader yet."""
+        if self._patience is None or topic.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            return topic
+        try:
+            self._patience.create(client, topic.name)
+        except Exception as error:  # noqa: BLE001 - the callers get it
+            return error
+        return RefusedError(f"topic {topic.name}", ErrorCode.LEADER_NOT_AVAILABLE)
 
 
 def _outcome(queue: PartitionQueue, result: PartitionProduceResponse | None) -> Outcome:

@@ -94,7 +94,7 @@ class TopicQueue:
             return False
         return found.topic_id != self._metadata.topic_id
 
-    def refresh(self, found: TopicMetadata | Exception, asked_s: float) -> None:
+    def refresh(self, found: TopicMetadata | Exception, asked_s: float, outlasts_outage: bool = False) -> None:
         """Take the result of a request that began at `asked_s`. Its errors do not fail later deliveries: their topic may be newer."""
         self.refresh_at_s = inf
         self._refreshed_s = asked_s
@@ -104,7 +104,7 @@ class TopicQueue:
                 raise found
             check_topic(self.name, found.error_code)
         except Exception as error:  # noqa: BLE001 - the deliveries get it
-            self._fail_refresh(error, asked_s)
+            self._fail_refresh(error, asked_s, outlasts_outage)
             return
         self._failure = None
         if self.is_replaced_by(found):
@@ -115,9 +115,9 @@ class TopicQueue:
         while self._unrouted and (self._unrouted[0].sent_s <= asked_s or _has_partitions(found, self._unrouted[0])):
             self._route(self._unrouted.popleft(), found)
 
-    def _fail_refresh(self, error: Exception, asked_s: float) -> None:
+    def _fail_refresh(self, error: Exception, asked_s: float, outlasts_outage: bool) -> None:
         self._failure = error
-        if is_retriable(error) and not isinstance(error, NoBrokerError):
+        if is_retriable(error) and (outlasts_outage or not isinstance(error, NoBrokerError)):
             return
         self.give_up(lambda delivery: delivery.sent_s <= asked_s, error, only_stalled=True)
 

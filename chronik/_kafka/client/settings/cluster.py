@@ -57,7 +57,7 @@ class ClusterSettings:
         """Ignores the keys of other settings."""
         return cls(**{one.name: given[one.name] for one in fields(cls) if given.get(one.name) is not None})
 
-    def client(self, timeout_s: float, ask_password: AskPassword = never_ask) -> Client:
+    def client(self, timeout_s: float, ask_password: AskPassword = never_ask, client_id: str = "kraft-ctl") -> Client:
         """Connects at its first request."""
         addresses = addresses_of(self.servers, "servers")
         access = self.access(ask_password)
@@ -65,7 +65,7 @@ class ClusterSettings:
             raise SettingError("{servers} asks for TLS; add {tls_ca} with a file of trusted certificates, or {tls_ca} system")
         if any(one.scheme.startswith("sasl_") for one in addresses) and access.login is None:
             raise SettingError("{servers} asks for a login; add {user}")
-        return Client([(one.host, one.port) for one in addresses], timeout_s, access=access)
+        return Client([(one.host, one.port) for one in addresses], timeout_s, access=access, client_id=client_id)
 
     def access(self, ask_password: AskPassword = never_ask) -> Access:
         return Access(self.login(ask_password), self.tls())

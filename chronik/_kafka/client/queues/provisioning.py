@@ -1,0 +1,113 @@
+"""Creates the topics of queues so that they lose no record, and keeps them usable for a consumer.
+
+A new topic keeps everything, because no group holds its retention back yet. It gets its usual retention once a group does.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+
+from chronik._kafka.client.administration import share_groups, topics
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import DENIED, RefusedError, check
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreatableTopicConfig
+from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
+
+MESSAGE_BYTES_MAX = 16 << 20
+UNREAD_RETENTION_MS = str(100 * 365 * 86_400_000)
+"""Marks a topic that no group has read."""
+UNREAD = {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": UNREAD_RETENTION_MS}
+DEAD_LETTERS = UNREAD | {"retention.ms": "-1", "max.message.bytes": str(MESSAGE_BYTES_MAX + 4096), "errors.deadletterqueue.group.enable": "true"}
+
+Create = Callable[[Client, str], None]
+"""Requests a topic by its name."""
+
+
+def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
+    """None if it does not exist. Raises RefusedError if the user may not know."""
+    found = client.metadata([name]).topics[0]
+    if found.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+        return None
+    check(found.error_code, f"topic {name}")
+    return found
+
+
+def request_topic(client: Client, name: str, partitions: int, config: Mapping[str, str]) -> None:
+    """Create a topic unless it exists. Does not wait for its leaders. `partitions`: -1 for the brokers' default."""
+    configs = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
+    try:
+        topics.request_creation(client, CreatableTopic(name=name, num_partitions=partitions, replication_factor=-1, assignments=[], configs=configs))
+    except RefusedError as error:
+        if error.code != ErrorCode.TOPIC_ALREADY_EXISTS:
+            raise
+
+
+def ensure_topic(client: Client, name: str, create: Create) -> MetadataResponseTopic:
+    """Create a topic unless it exists. Returns its metadata."""
+    found = find_topic(client, name)
+    if found is not None:
+        return found
+    create(client, name)
+
+    def known() -> MetadataResponseTopic:
+        created = find_topic(client, name)
+        if created is None:
+            raise RefusedError(f"topic {name} exists, but is not known everywhere yet", ErrorCode.LEADER_NOT_AVAILABLE)
+        return created
+
+    return client.retry(known)
+
+
+class Upkeep:
+    """Keeps the topics and the group of one consumer usable, also after they were deleted or the cluster was replaced. It is a `Prepare`.
+
+    `ensure_group` gives the group its settings. `retention_ms`: that of a topic that the group holds; None for the brokers' default.
+    """
+
+    def __init__(self, group: str, create: Create, ensure_group: Callable[[Client], None], retention_ms: str | None, log: logging.Logger) -> None:
+        self._group = group
+        self._create = create
+        self._ensure_group = ensure_group
+        self._retention_ms = retention_ms
+        self._log = log
+        self._checked: set[bytes] = set()
+        self._bounded: set[bytes] = set()
+
+    def __call__(self, client: Client, ids: Mapping[str, bytes | None]) -> None:
+        existing = {name: topic_id for name, topic_id in ids.items() if topic_id is not None}
+        for name in ids.keys() - existing.keys():
+            ensure_topic(client, name, self._create)
+        if not self._checked.issuperset(existing.values()):
+            self._ensure_group(client)
+            self._checked = set(existing.values())
+            return  # the group has yet to begin
+        unbounded = {name: topic_id for name, topic_id in existing.items() if topic_id not in self._bounded}
+        if unbounded:
+            self._bound_retention(client, unbounded)
+
+    def _bound_retention(self, client: Client, ids: Mapping[str, bytes]) -> None:
+        """Finished records may be deleted once the group holds the others."""
+        try:
+            begun = share_groups.positions(client, self._group)
+            for name, topic_id in ids.items():
+                if all((name, one.partition_index) in begun for one in client.topic(name).partitions):
+                    self._replace_mark(client, name)
+                    self._bounded.add(topic_id)
+        except RefusedError as error:
+            if error.code not in DENIED:
+                raise
+            self._bounded.update(ids.values())
+            self._log.warning(
+                "Finished records may be kept forever: %s. Allow DESCRIBE_CONFIGS and ALTER_CONFIGS on the topic, or set retention.ms", error
+            )
+
+    def _replace_mark(self, client: Client, topic: str) -> None:
+        present = {row["name"]: row["value"] for row in topics.settings(client, "topic", topic)}
+        if present["retention.ms"] != UNREAD_RETENTION_MS:
+            return
+        if self._retention_ms is None:
+            topics.change_settings(client, "topic", topic, {}, unset=["retention.ms"])
+        else:
+            topics.change_settings(client, "topic", topic, {"retention.ms": self._retention_ms})
