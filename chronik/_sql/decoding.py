@@ -7,17 +7,18 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Literal, NamedTuple
 
+from chronik._formats.framing import ID_BYTES, ID_BYTES_BY_MAGIC
+from chronik._formats.protobuf import position_of
 from chronik._sql import json_values
 from chronik._sql.arrays import Problems
 from chronik._sql.json_schema import JsonSchema
 from chronik._sql.json_values import DECODE_ERRORS, are_rows
-from chronik._sql.protobuf import ProtobufSchema, position_of
+from chronik._sql.protobuf import ProtobufSchema
 from chronik._sql.records import Records, read_headers
-from chronik._sql.writers import GUID_BYTES, ID_BYTES, PLAIN_JSON, Writer, Writers
+from chronik._sql.writers import PLAIN_JSON, Writer, Writers
 
 Part = Literal["key", "value"]
 NO_ID = b""
-_ID_BYTES = {b"\0": ID_BYTES, b"\1": GUID_BYTES}
 
 
 class Framed(NamedTuple):
@@ -69,7 +70,7 @@ def _ids_in_headers(records: Records, name: str) -> dict[int, tuple[bytes, bytes
     for index, headers in enumerate(records.headers):
         if headers is not None and encoded in headers:
             header = dict(read_headers(headers)).get(name) or b""
-            size = _ID_BYTES.get(header[:1], 0)
+            size = ID_BYTES_BY_MAGIC.get(header[:1], 0)
             if 0 < size <= len(header):
                 found[index] = header[:size], header[size:]
     return found

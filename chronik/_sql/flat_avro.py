@@ -10,12 +10,13 @@ from collections.abc import Mapping
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from chronik._formats.framing import ID_BYTES
 from chronik._sql.arrays import times_of
 from chronik._sql.avro import AvroSchema, Flat
 from chronik._sql.cursors import ZERO, Cursors
 from chronik._sql.records import Records
 from chronik._sql.types import for_sql
-from chronik._sql.writers import ID_BYTES, Writers
+from chronik._sql.writers import Writers
 
 _FLOATS = {"float": pa.float32(), "double": pa.float64()}
 _BOOLEANS = pa.array([False, True])

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from functools import lru_cache
 from typing import Any, Protocol
-from uuid import UUID
 
 import pyarrow as pa
 
+from chronik._formats.framing import schema_name
 from chronik._sql import json_values
 from chronik._sql.avro import AvroSchema
 from chronik._sql.errors import SqlError
@@ -18,8 +18,6 @@ from chronik._sql.protobuf import ProtobufSchema
 from chronik._sql.source import Schema
 
 SCHEMAS_MAX = 1000
-ID_BYTES = 5
-GUID_BYTES = 17
 PLAIN_JSON = JsonSchema()
 
 Parsed = AvroSchema | JsonSchema | ProtobufSchema
@@ -77,7 +75,7 @@ class Writers:
         return found
 
     def _load(self, schema_id: bytes) -> Parsed | str:
-        name = str(UUID(bytes=schema_id[1:])) if schema_id[0] else int.from_bytes(schema_id)
+        name = schema_name(schema_id)
         try:
             schema = self._ask(self._link.source.schema, name) if name and not _is_negative(schema_id) else None
             return f"the registry has no schema {name}" if schema is None else self._parse(schema)
