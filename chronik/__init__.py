@@ -10,7 +10,31 @@ import sys
 from pathlib import Path
 
 __version__ = "0.5.0"
-__all__ = ["SqlError", "SqlWarning", "program", "read_topic", "sql"]
+__all__ = [
+    "InvalidValueError",
+    "Record",
+    "Records",
+    "Reject",
+    "Retry",
+    "Running",
+    "SendError",
+    "SqlError",
+    "SqlWarning",
+    "Topic",
+    "TopicError",
+    "program",
+    "read_topic",
+    "running",
+    "sql",
+]
+_HOMES = {
+    **dict.fromkeys(("SqlError", "SqlWarning", "read_topic", "sql"), "_sql.api"),
+    **dict.fromkeys(("InvalidValueError", "Reject", "Retry", "SendError", "TopicError"), "_topics.errors"),
+    **dict.fromkeys(("Running", "running"), "_topics.running"),
+    "Record": "_topics.record",
+    "Records": "_topics.reading",
+    "Topic": "_topics.topic",
+}
 
 TYPE_CHECKING = False  # without the import of `typing`
 if TYPE_CHECKING:
@@ -18,15 +42,25 @@ if TYPE_CHECKING:
     from chronik._sql.api import SqlWarning as SqlWarning
     from chronik._sql.api import read_topic as read_topic
     from chronik._sql.api import sql as sql
+    from chronik._topics.errors import InvalidValueError as InvalidValueError
+    from chronik._topics.errors import Reject as Reject
+    from chronik._topics.errors import Retry as Retry
+    from chronik._topics.errors import SendError as SendError
+    from chronik._topics.errors import TopicError as TopicError
+    from chronik._topics.reading import Records as Records
+    from chronik._topics.record import Record as Record
+    from chronik._topics.running import Running as Running
+    from chronik._topics.running import running as running
+    from chronik._topics.topic import Topic as Topic
 else:  # a type checker that sees this function accepts every name
 
     def __getattr__(name: str) -> object:
         """Imports the Kafka client only for programs that use it."""
-        if name not in __all__:
+        if name not in _HOMES:
             raise AttributeError(f"module 'chronik' has no attribute {name!r}")
-        from chronik._sql import api
+        from importlib import import_module
 
-        return getattr(api, name)
+        return getattr(import_module(f"chronik.{_HOMES[name]}"), name)
 
 
 def __dir__() -> list[str]:

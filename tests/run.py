@@ -17,7 +17,7 @@ from typing import IO
 
 from chronik._packages import VARIABLE
 
-WITH_NODES = ("tests/integration", "tests/packaging", "tests/releases", "tests/testing", "tests/containers")
+WITH_NODES = ("tests/integration", "tests/packaging", "tests/releases", "tests/testing", "tests/topics", "tests/containers")
 CORES = min(os.cpu_count() or 1, 8)
 CLUSTERS = max(3, CORES)
 """Tests with real nodes that run at the same time."""

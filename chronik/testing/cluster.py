@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import warnings
 from collections.abc import Callable, Mapping
@@ -9,19 +10,22 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self
 
+from chronik._topics import redirection
 from chronik.testing.clients import Access
 from chronik.testing.helper import ClusterError, Helper, helper
 from chronik.testing.names import ApiName, ErrorName
 from chronik.testing.records import Headers, data_to_send, headers_to_send, received, timestamp_to_send
 from chronik.testing.records import Record as Record
 from chronik.testing.schemas import Schema
-from chronik.testing.waiting import Result, Waiting, check_not_in_coroutine, in_thread
+from chronik.testing.waiting import Result, Waiting, check_not_in_coroutine, has_loop, in_thread
 
 if TYPE_CHECKING:
     from duckdb import DuckDBPyRelation
 
 TIMEOUT_S = 10.0
 REBALANCE_S = 30.0
+HANDLERS_S = 30.0
+NOT_RUNNING = "the cluster is not running; use it inside `with Cluster() as kafka:`, or call start()"
 PARTITIONERS = ("murmur2", "crc32")
 __tracebackhide__ = True
 """pytest ends the traceback of an error at the line of the test."""
@@ -59,7 +63,7 @@ class Cluster:
     """One or more nodes that run from `start()` to `stop()`. A context manager, for `with` and `async with`.
 
     All methods are thread-safe. They block, most of them for milliseconds; in a coroutine, call slow ones with `asyncio.to_thread`. They need no
-    login, and neither ACLs nor faults affect them.
+    login, and neither ACLs nor faults affect them. While it runs, every `chronik.Topic` of this process uses it, as its first user.
 
     Args:
         settings: Kafka broker settings by their Kafka names.
@@ -106,6 +110,7 @@ class Cluster:
         }
         self._helper: Helper | None = None
         self._number = 0
+        self._redirection: redirection.Redirection | None = None
 
     def start(self) -> None:
         """Start the nodes and return when all their ports accept requests."""
@@ -124,9 +129,14 @@ class Cluster:
         self.schema_registry_url = started["schema_registry_url"]
         self.rest_proxy_urls = started["rest_proxy_urls"]
         self.ca_file = started["ca_file"]
+        self._redirection = redirection.Redirection(self.bootstrap_servers, self.celery_url, self.schema_registry_url)
+        redirection.active.append(self._redirection)
 
     def stop(self) -> None:
         """Kill the nodes and remove their data. May be called again."""
+        ended, self._redirection = self._redirection, None
+        if ended is not None:
+            redirection.end(ended)
         found, self._helper = self._helper, None
         if found is not None and found.running:
             found.call("stop", cluster=self._number)
@@ -150,7 +160,7 @@ class Cluster:
 
     def _call(self, name: str, /, **arguments: Any) -> Any:
         if self._helper is None:
-            raise ClusterError("the cluster is not running; use it inside `with Cluster() as kafka:`, or call start()")
+            raise ClusterError(NOT_RUNNING)
         return self._helper.call(name, cluster=self._number, **arguments)
 
     # Clients. `user`: by default the first of `users`.
@@ -333,6 +343,34 @@ class Cluster:
     async def async_wait_for(self, condition: Callable[[], Result], timeout: float = TIMEOUT_S) -> Result:
         """`wait_for` for coroutines: does not block the event loop between two calls of `condition`."""
         return await Waiting(condition, timeout).wait()
+
+    # Handlers
+
+    def run(self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S) -> list[BaseException]:
+        """Run handlers of `chronik.Topic` until no value is due. Retries do not wait; a value that was sent with a delay stays.
+
+        Returns the exceptions of all failed attempts. Raises AssertionError if values are left after `timeout` seconds.
+
+        Args:
+            handlers: by default, all that are declared in this process.
+            check: if a value becomes a dead letter, raise the exception that caused it.
+        """
+        if has_loop():
+            raise ClusterError("run would block the running event loop; use `await kafka.async_run(…)`")
+        return asyncio.run(self.async_run(*handlers, check=check, timeout=timeout))
+
+    async def async_run(self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S) -> list[BaseException]:
+        """`run` for coroutines. The handlers run on the caller's event loop."""
+        from chronik.testing.handlers import run_handlers
+
+        own = self._redirection
+        if own is None:
+            raise ClusterError(NOT_RUNNING)
+        redirection.active.append(own)  # another cluster may have started since
+        try:
+            return await run_handlers(handlers, self.records, check, timeout)
+        finally:
+            redirection.active.pop()
 
     # Nodes
 

@@ -51,7 +51,7 @@ class Waiting(Generic[Result]):
         with self:
             while not self._attempt():
                 check_not_in_coroutine(method)
-                self._check_time("; tasks of this thread's event loop cannot run meanwhile, but with async_wait_for" if _has_loop() else "")
+                self._check_time("; tasks of this thread's event loop cannot run meanwhile, but with async_wait_for" if has_loop() else "")
                 self._over.wait(POLL_S)
         return self.result
 
@@ -79,7 +79,7 @@ class Waiting(Generic[Result]):
 
 async def in_thread(function: Callable[[], object]) -> None:
     """Call a function that blocks, under asyncio or trio."""
-    if not _has_loop() and "trio" in sys.modules:
+    if not has_loop() and "trio" in sys.modules:
         await sys.modules["trio"].to_thread.run_sync(function)
     else:
         await asyncio.to_thread(function)
@@ -87,11 +87,11 @@ async def in_thread(function: Callable[[], object]) -> None:
 
 def check_not_in_coroutine(method: str) -> None:
     """Raise ClusterError in a coroutine: waiting would block the event loop on which the condition depends."""
-    if _has_loop() and _is_called_by_coroutine():
+    if has_loop() and _is_called_by_coroutine():
         raise ClusterError(f"{method} would block the running event loop; use `await kafka.async_wait_for(lambda: …)`")
 
 
-def _has_loop() -> bool:
+def has_loop() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:

@@ -1,0 +1,130 @@
+"""Turns the values of a type into bytes and back. pydantic does that for its own types, and msgspec for all others. No I/O.
+
+A value is decoded again before it is sent. So one that its handler would refuse fails in the sender, which can still do something about it.
+"""
+
+from __future__ import annotations
+
+import re
+from codecs import BOM_UTF8
+from decimal import Decimal
+from typing import Any, Protocol
+
+import msgspec
+
+VALUE_ERRORS = (ValueError, TypeError, ArithmeticError, RecursionError, msgspec.MsgspecError)
+_LONG_NUMBER = re.compile(rb"(?:^|[:,\[])\s*-?[0-9.]{17}")
+_MASK = b"**********"
+"""pydantic writes it in place of a secret."""
+
+
+class Codec(Protocol):
+    """The methods raise VALUE_ERRORS. None is a record without a value, which deletes its key in a compacted topic."""
+
+    def encode(self, value: Any) -> bytes | None: ...
+
+    def decode(self, data: bytes | None) -> Any: ...
+
+
+class JsonCodec(Codec, Protocol):
+    def convert(self, plain: Any) -> Any:
+        """Make a value of what Avro or Protobuf has decoded."""
+
+    def schema(self) -> dict[str, Any]:
+        """The JSON Schema of the type."""
+
+
+class Verbatim:
+    """For bytes, and for str as UTF-8."""
+
+    def __init__(self, kind: type[bytes] | type[str]) -> None:
+        self._kind = kind
+
+    def encode(self, value: Any) -> bytes:
+        if self._kind is str and isinstance(value, str):
+            return value.encode()
+        if self._kind is bytes and isinstance(value, bytes | bytearray | memoryview):
+            return bytes(value)
+        raise TypeError(f"it is of type {type(value).__name__}")
+
+    def decode(self, data: bytes | None) -> bytes | str:
+        if data is None:
+            raise ValueError("the record has no value")
+        return data.decode() if self._kind is str else data
+
+
+class WithMsgspec:
+    def __init__(self, kind: Any) -> None:
+        self._kind = kind
+        self._encoder = msgspec.json.Encoder()
+        self._decoder = msgspec.json.Decoder(kind)
+
+    def encode(self, value: Any) -> bytes | None:
+        data = self._encoder.encode(value)
+        self._decoder.decode(data)
+        return None if value is None else data
+
+    def decode(self, data: bytes | None) -> Any:
+        return self._decoder.decode(_document(data))
+
+    def convert(self, plain: Any) -> Any:
+        return msgspec.convert(plain, self._kind, strict=False)
+
+    def schema(self) -> dict[str, Any]:
+        return msgspec.json.schema(self._kind)
+
+
+class WithPydantic:
+    def __init__(self, kind: Any) -> None:
+        from pydantic import TypeAdapter
+
+        self._adapter: TypeAdapter[Any] = TypeAdapter(kind)
+        self._exact = msgspec.json.Decoder(float_hook=Decimal)
+        self._has_decimals = "'decimal'" in repr(self._adapter.core_schema)
+
+    def encode(self, value: Any) -> bytes | None:
+        data = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
+        decoded = self._adapter.validate_json(data)
+        if _MASK in data and decoded != self._adapter.validate_python(value):
+            raise ValueError("pydantic would write asterisks in place of its secret; use str, or a field_serializer")
+        return None if value is None else data
+
+    def decode(self, data: bytes | None) -> Any:
+        document = _document(data)
+        would_be_rounded = self._has_decimals and _LONG_NUMBER.search(document)  # pydantic reads a number as a float first
+        return self.convert(self._exact.decode(document)) if would_be_rounded else self._adapter.validate_json(document)
+
+    def convert(self, plain: Any) -> Any:
+        return self._adapter.validate_python(plain, strict=False)
+
+    def schema(self) -> dict[str, Any]:
+        return self._adapter.json_schema()
+
+
+def json_codec(kind: Any) -> JsonCodec:
+    """Raises TypeError for a type that neither library supports."""
+    is_pydantic = hasattr(kind, "__pydantic_validator__")
+    try:
+        if not is_pydantic and _suits_msgspec(kind):
+            return WithMsgspec(kind)
+        return WithPydantic(kind)
+    except (TypeError, NameError, RuntimeError) as error:
+        reason = str(error).partition("\n")[0].partition(". Set ")[0]
+        raise TypeError(f"{name_of(kind)} cannot be stored as JSON: {reason}. Use a dataclass, TypedDict, pydantic model or msgspec struct") from None
+
+
+def _suits_msgspec(kind: Any) -> bool:
+    """Its decoder takes any class, and fails later. Its schema names what it does not know, such as a nested pydantic model."""
+    try:
+        msgspec.json.schema(kind)
+    except TypeError:
+        return False
+    return True
+
+
+def name_of(kind: Any) -> str:
+    return kind.__name__ if isinstance(kind, type) else str(kind)
+
+
+def _document(data: bytes | None) -> bytes:
+    return b"null" if data is None else data.removeprefix(BOM_UTF8)

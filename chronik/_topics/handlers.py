@@ -1,0 +1,105 @@
+"""The handlers that this process has declared."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar, overload
+
+from chronik._topics.errors import TopicError
+from chronik._topics.link import Destination
+from chronik._topics.provisioning import GroupPlan
+from chronik._topics.record import Record
+from chronik._topics.values import Values
+
+BACKOFF_S_MAX = 900.0
+Function = Callable[..., object]
+Result = TypeVar("Result")
+T = TypeVar("T")
+
+
+class Decorator(Protocol[T]):
+    """Declares a handler, and returns the function unchanged."""
+
+    @overload
+    def __call__(self, function: Callable[[T], Result], /) -> Callable[[T], Result]: ...
+
+    @overload
+    def __call__(self, function: Callable[[T, Record[T]], Result], /) -> Callable[[T, Record[T]], Result]: ...
+
+
+@dataclass(frozen=True, eq=False)
+class Handler:
+    """A function, and the queue that it works on."""
+
+    function: Function
+    takes_record: bool
+    topic: str
+    values: Values
+    destination: Destination
+    group: GroupPlan
+    concurrency: int
+    backoff_s: float
+
+    @property
+    def name(self) -> str:
+        return name_of(self.function)
+
+    def wait_s(self, attempt: int) -> float:
+        """The wait after this attempt has failed."""
+        return min(self.backoff_s * 2.0 ** (attempt - 1), max(self.backoff_s, BACKOFF_S_MAX))
+
+
+declared: list[Handler] = []
+
+
+def takes_record(function: Function) -> bool:
+    """Whether it needs a second argument. Raises TypeError for a function that cannot be a handler."""
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"handler {name_of(function)} has a yield, so calling it would not run it")
+    signature = inspect.signature(function, follow_wrapped=False)
+    for count in (1, 2):
+        try:
+            signature.bind(*range(count))
+        except TypeError:
+            continue
+        return count == 2 or _wraps_one_with_record(function, signature)
+    raise TypeError(f"handler {name_of(function)} must take the value, or the value and a chronik.Record; it takes {signature}")
+
+
+def _wraps_one_with_record(function: Function, signature: inspect.Signature) -> bool:
+    passes_all_on = any(one.kind is one.VAR_POSITIONAL for one in signature.parameters.values())
+    wrapped = getattr(function, "__wrapped__", None)
+    return passes_all_on and wrapped is not None and takes_record(wrapped)
+
+
+def handlers_of(functions: Iterable[Any]) -> list[Handler]:
+    """All that are declared if no function is given. Raises TopicError."""
+    found: list[Handler] = []
+    for function in functions:
+        own = [one for one in declared if one.function == function]
+        if not own:
+            raise TopicError(f"{name_of(function)} is not a handler; write @topic.handler(group=…) above it, and above its other decorators")
+        found += own
+    found = list(dict.fromkeys(found or declared))
+    if not found:
+        raise TopicError("no handler is declared; write @topic.handler(group=…) above a function, and import its module")
+    _check_apart(found)
+    return found
+
+
+def _check_apart(handlers: list[Handler]) -> None:
+    """Two functions in one group would each get only some of the values."""
+    by_queue: dict[tuple[str | None, str, str], Handler] = {}
+    for handler in handlers:
+        other = by_queue.setdefault((handler.destination.url, handler.topic, handler.group.name), handler)
+        if other is not handler:
+            queue = f"topic {handler.topic} in group {handler.group.name}"
+            raise TopicError(f"{other.name} and {handler.name} both handle {queue}, so each would get only some values; give each its own group")
+
+
+def name_of(function: object) -> str:
+    name = getattr(function, "__qualname__", None)
+    module = getattr(function, "__module__", None)
+    return f"{module}.{name}" if module and name else name or repr(function)

@@ -1,0 +1,75 @@
+"""A value with its key, headers and place, and the conversion of keys and headers to and from bytes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Generic, TypeVar
+from uuid import UUID
+
+from chronik._kafka.records.reader import Record as KafkaRecord
+from chronik._topics.times import EPOCH
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+Key = str | int | UUID | bytes | None
+Headers = Mapping[str, str | bytes]
+_LOSSLESS = "surrogateescape"
+_TIME_MS_MAX = 253_402_300_799_999
+"""The end of the year 9999."""
+
+
+@dataclass(frozen=True)
+class Record(Generic[T_co]):
+    """A value as it is stored. `Topic.read` yields records, and a handler with a second parameter gets one.
+
+    In a key or header, bytes that are not UTF-8 are escaped as in `os.fsdecode`. Sending such a text restores them.
+
+    Attributes:
+        value: of the topic's type.
+        key: as text, also if it was sent as a number or UUID.
+        headers: by name. If a name is repeated, its last value.
+        topic: the name of its topic.
+        partition: the number of its partition.
+        offset: its place in the partition. With topic and partition, it identifies the record.
+        timestamp: when it was sent, in UTC.
+        attempt: in a handler, 1 for the first try, 2 for the first retry, and so on.
+    """
+
+    value: T_co
+    key: str | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+    topic: str = ""
+    partition: int = 0
+    offset: int = 0
+    timestamp: datetime = EPOCH
+    attempt: int = 1
+
+
+def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt: int = 1) -> Record[T]:
+    key = None if stored.key is None else stored.key.decode(errors=_LOSSLESS)
+    timestamp = EPOCH + timedelta(milliseconds=min(max(stored.timestamp, 0), _TIME_MS_MAX))
+    return Record(value, key, headers_of(stored), topic, partition, stored.offset, timestamp, attempt)
+
+
+def headers_of(stored: KafkaRecord) -> dict[str, str]:
+    return {name: (content or b"").decode(errors=_LOSSLESS) for name, content in stored.headers}
+
+
+def key_bytes(key: Key) -> bytes | None:
+    if key is None or isinstance(key, bytes):
+        return key
+    if isinstance(key, str):
+        return key.encode(errors=_LOSSLESS)
+    if isinstance(key, int):
+        return b"%d" % key
+    if isinstance(key, UUID):
+        return str(key).encode()
+    raise TypeError(f"a key is a str, int, UUID or bytes, not {type(key).__name__}")
+
+
+def header_bytes(name: str, content: str | bytes) -> bytes:
+    if not isinstance(name, str) or not isinstance(content, str | bytes):
+        raise TypeError(f"header {name!r}: names are str, and values str or bytes")
+    return content if isinstance(content, bytes) else content.encode(errors=_LOSSLESS)

@@ -1,0 +1,87 @@
+"""Starts and stops the workers of several handlers together."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import NoReturn
+
+from chronik._topics.errors import TopicError, explained
+from chronik._topics.handlers import Handler, handlers_of
+from chronik._topics.worker import Failure, Worker
+
+log = logging.getLogger("chronik")
+WATCH_S = 0.25
+
+
+class Running:
+    """The handlers that `running` has started."""
+
+    def __init__(self, workers: Sequence[Worker]) -> None:
+        self._workers = workers
+
+    @property
+    def problem(self) -> str | None:
+        """Why a handler has had errors of the cluster for five seconds or more, or None. Use it in a health check."""
+        now_s = time.monotonic()
+        return self._first(lambda worker: worker.crash or worker.troubles.lasting(now_s))
+
+    async def wait(self) -> NoReturn:
+        """Wait for as long as the handlers can work, also through outages.
+
+        Raises:
+            TopicError: the cluster has refused a handler for ten seconds, for example because it lacks a right.
+        """
+        while True:
+            problem = self._first(lambda worker: worker.crash or worker.troubles.final(time.monotonic()))
+            if problem is not None:
+                raise TopicError(problem)
+            await asyncio.sleep(WATCH_S)
+
+    def _first(self, error_of: Callable[[Worker], Exception | None]) -> str | None:
+        for worker in self._workers:
+            error = error_of(worker)
+            if error is not None:
+                return f"{worker.handler.name} cannot work: {explained(error)}"
+        return None
+
+
+@asynccontextmanager
+async def running(*handlers: Callable[..., object]) -> AsyncIterator[Running]:
+    """Run handlers in the background of an `async with` block, such as FastAPI's lifespan. Its end waits for the values that have begun.
+
+    If the cluster is away, the block is entered nevertheless, and the handlers begin when it is back.
+
+    Args:
+        handlers: functions with `Topic.handler`. By default, all that are declared in this process.
+
+    Raises:
+        TopicError: the cluster refuses the login, or the settings of a handler.
+    """
+    async with working(handlers_of(handlers)) as workers:
+        yield Running(workers)
+
+
+@asynccontextmanager
+async def working(handlers: Sequence[Handler], on_failure: Callable[[Failure], None] | None = None) -> AsyncIterator[list[Worker]]:
+    workers = [Worker(handler, on_failure) for handler in handlers]
+    try:
+        for worker in workers:
+            log.info("%s", _description(worker))
+            await worker.start()
+        yield workers
+    finally:
+        busy = sum(worker.busy for worker in workers)
+        if busy:
+            log.info("Waiting for the values that have begun: %d", busy)
+        await asyncio.gather(*(worker.stop() for worker in workers))
+
+
+def _description(worker: Worker) -> str:
+    handler = worker.handler
+    order = ", in the order of each key" if handler.group.is_ordered else ""
+    limits = f"concurrency {handler.concurrency}, attempts {handler.group.attempts}{order}"
+    return f"{handler.name} handles topic {handler.topic} in group {handler.group.name} at {worker.link.name}: {limits}"

@@ -1,0 +1,231 @@
+"""`Topic`: checks the user's arguments, and makes records of them."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
+from types import UnionType
+from typing import Any, Generic, TypeVar, cast
+
+from chronik._kafka.records.reader import Record as KafkaRecord
+from chronik._kafka.sharing import DELIVER_AT
+from chronik._topics import handlers, tracing
+from chronik._topics.errors import SendError, translated
+from chronik._topics.handlers import Decorator, Function, Handler
+from chronik._topics.link import Destination, Link, link_to
+from chronik._topics.provisioning import GroupPlan
+from chronik._topics.reading import FROM_NOW, Records
+from chronik._topics.record import Headers, Key, header_bytes, key_bytes
+from chronik._topics.sending import awrite, write
+from chronik._topics.times import seconds_of, time_ms_of
+from chronik._topics.values import Values
+from chronik._values.moment import read_moment_ms
+
+T = TypeVar("T")
+PORTION_VALUES = 5000
+PORTION_BYTES = 8 << 20
+CONCURRENCY_MAX = 10_000
+_NAME = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]+")
+
+
+class Topic(Generic[T]):
+    """A named stream of values of one type. Declaring it connects to nothing; the first send or handler creates it.
+
+    Any thread and any event loop of asyncio may use it, also after a fork.
+
+    Args:
+        name: up to 249 ASCII letters, digits, `.`, `_` and `-`.
+        type: a dataclass, TypedDict, pydantic model or msgspec struct, or a list, dict or union of them, is stored as JSON. `str` and `bytes`
+            are stored as they are.
+        url: the cluster, as in `chroniks://user:password@node1:9092;node2:9092`. By default `CHRONIK_URL`, or else the local cluster.
+        schema: register the type's JSON Schema, and write values in the format of Confluent's serializers.
+        registry: the URL of the schema registry. By default `CHRONIK_REGISTRY_URL`, or else that of the local cluster.
+        timeout: how long a send waits for the cluster, in seconds or as a timedelta.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        type: type[T] | UnionType,
+        *,
+        url: str | None = None,
+        schema: bool = False,
+        registry: str | None = None,
+        timeout: float | timedelta = 30,
+    ) -> None:
+        _check_name(name, "topic", 249)
+        timeout_s = seconds_of(timeout, "timeout")
+        if not timeout_s:
+            raise ValueError(f"timeout is {timeout!r}, but must be above 0")
+        self.name = name
+        self._values = Values(name, type, schema)
+        self._destination = Destination(url, registry, timeout_s)
+
+    def __repr__(self) -> str:
+        return f"<Topic {self.name}>"
+
+    def send(
+        self, value: T, *, key: Key = None, headers: Headers | None = None, delay: float | timedelta | None = None, at: datetime | None = None
+    ) -> None:
+        """Store a value. It returns when a majority of the replicas has the value on disk.
+
+        Args:
+            value: of the topic's type.
+            key: a str, int, UUID or bytes. Values with the same key stay in the order in which they were sent.
+            headers: names with str or bytes.
+            delay: handlers get the value only after so many seconds, or after this timedelta.
+            at: handlers get the value only at this time, which needs a time zone.
+
+        Raises:
+            InvalidValueError: the value does not fit the type.
+            SendError: the cluster has refused the value, or has not confirmed it within the timeout.
+        """
+        link = link_to(self._destination)
+        self._register(link)
+        write(link.producer, self.name, [self._record(link, value, key, _headers(headers, delay, at))])
+
+    async def asend(
+        self, value: T, *, key: Key = None, headers: Headers | None = None, delay: float | timedelta | None = None, at: datetime | None = None
+    ) -> None:
+        """`send` for coroutines. If it is cancelled, the value may be stored nevertheless."""
+        link = link_to(self._destination)
+        if self._values.needs_registration(link.schemas):
+            await asyncio.to_thread(self._register, link)
+        await awrite(link.producer, self.name, [self._record(link, value, key, _headers(headers, delay, at))])
+
+    def send_many(
+        self,
+        values: Iterable[T],
+        *,
+        key: Key | Callable[[T], Key] = None,
+        headers: Headers | None = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+    ) -> None:
+        """Store any number of values, much faster than one by one. It is no transaction: an error says how many were stored before it.
+
+        Args:
+            values: they are taken in portions of up to 5,000, so a generator can yield more than fits in memory.
+            key: one for all values, or a function that returns the key of a value. The other arguments are those of `send`.
+        """
+        link = link_to(self._destination)
+        self._register(link)
+        for sent, records in self._portions(link, values, key, _headers(headers, delay, at)):
+            write(link.producer, self.name, records, sent)
+
+    async def asend_many(
+        self,
+        values: Iterable[T],
+        *,
+        key: Key | Callable[[T], Key] = None,
+        headers: Headers | None = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+    ) -> None:
+        """`send_many` for coroutines."""
+        link = link_to(self._destination)
+        if self._values.needs_registration(link.schemas):
+            await asyncio.to_thread(self._register, link)
+        for sent, records in self._portions(link, values, key, _headers(headers, delay, at)):
+            await awrite(link.producer, self.name, records, sent)
+
+    def handler(
+        self, *, group: str, concurrency: int = 10, ordered: bool = False, attempts: int = 10, backoff: float | timedelta = 1
+    ) -> Decorator[T]:
+        """A decorator that makes a function handle the topic's values, each at least once. `chronik run` or `running` starts it.
+
+        The function takes the value, and optionally its `Record`. A plain function runs on threads. If it returns, the value is done. If it
+        raises, the value comes again later, and after the last attempt it becomes a dead letter in the topic `dlq.GROUP`.
+
+        Args:
+            group: each group gets all values, and the processes of one group share them.
+            concurrency: how many values one process handles at once.
+            ordered: begin a value only when the earlier ones with its key are done or dead.
+            attempts: how often a value is tried.
+            backoff: the wait after the first failure, in seconds or as a timedelta. It doubles after each further one, up to 15 minutes.
+        """
+        _check_name(group, "group", 240)
+        _check_count(concurrency, "concurrency", CONCURRENCY_MAX)
+        _check_count(attempts, "attempts", 25)
+        plan = GroupPlan(group, attempts, ordered)
+        backoff_s = seconds_of(backoff, "backoff")
+
+        def declare(function: Function) -> Function:
+            takes_record = handlers.takes_record(function)
+            handlers.declared.append(Handler(function, takes_record, self.name, self._values, self._destination, plan, concurrency, backoff_s))
+            return function
+
+        return cast("Decorator[T]", declare)
+
+    def read(self, *, since: datetime | timedelta | str | None = None, follow: bool = False, skip_invalid: bool = False) -> Records[T]:
+        """The topic's records, for `for` or `async for`. Each partition is in order. Reading changes nothing for handlers, and ignores delays.
+
+        Args:
+            since: a datetime with a zone, a timedelta before now, or a text such as `"1h"`, `"2027-03-01T09:00Z"` or `"now"`. By default, the
+                oldest record.
+            follow: wait for new records, through any outage, instead of stopping at the end.
+            skip_invalid: log a record that does not fit the type, instead of raising `InvalidValueError`.
+        """
+        return Records(self.name, self._values, self._destination, _since_ms(since), follow, skip_invalid)
+
+    def _register(self, link: Link) -> None:
+        with translated(SendError):
+            self._values.register(link.schemas)
+
+    def _record(self, link: Link, value: T, key: Key, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
+        return KafkaRecord(0, int(1000 * time.time()), key_bytes(key), self._values.encode(value, link.schemas), headers)
+
+    def _portions(self, link: Link, values: Iterable[T], key: Any, headers: Sequence[tuple[str, bytes]]) -> Iterator[tuple[int, list[KafkaRecord]]]:
+        """Yield each portion with the number of values before it."""
+        if isinstance(values, str | bytes | dict):
+            raise TypeError(f"send_many takes a list or another iterable of values, not one {type(values).__name__}")
+        sent = 0
+        records: list[KafkaRecord] = []
+        size_bytes = 0
+        try:
+            for value in values:
+                records.append(self._record(link, value, key(value) if callable(key) else key, headers))
+                size_bytes += len(records[-1].value or b"")
+                if len(records) >= PORTION_VALUES or size_bytes >= PORTION_BYTES:
+                    yield sent, records
+                    sent += len(records)
+                    records = []
+                    size_bytes = 0
+        except Exception as error:
+            error.add_note(f"The first {sent} values were stored in topic {self.name}; the error came at index {sent + len(records)}")
+            raise
+        if records:
+            yield sent, records
+
+
+def _headers(given: Headers | None, delay: float | timedelta | None, at: datetime | None) -> Sequence[tuple[str, bytes]]:
+    headers: dict[str, str | bytes] = {**(given or {}), **tracing.current_headers()}
+    if delay is not None and at is not None:
+        raise ValueError("give either delay or at")
+    if delay is not None:
+        at = datetime.now(UTC) + timedelta(seconds=seconds_of(delay, "delay"))
+    if at is not None:
+        time_ms_of(at, "at")
+        headers[DELIVER_AT] = at.astimezone(UTC).isoformat()
+    return [(name, header_bytes(name, content)) for name, content in headers.items()] if headers else ()
+
+
+def _since_ms(since: datetime | timedelta | str | None) -> int | None:
+    if since is None:
+        return None
+    if isinstance(since, str):
+        return FROM_NOW if since == "now" else read_moment_ms(since, datetime.now())
+    return time_ms_of(datetime.now(UTC) - since if isinstance(since, timedelta) else since, "since")
+
+
+def _check_name(name: str, what: str, length_max: int) -> None:
+    if not isinstance(name, str) or not _NAME.fullmatch(name) or len(name) > length_max:
+        raise ValueError(f"{name!r} is not the name of a {what}; use 1 to {length_max} ASCII letters, digits, '.', '_' and '-'")
+
+
+def _check_count(count: int, name: str, count_max: int) -> None:
+    if not isinstance(count, int) or not 1 <= count <= count_max:
+        raise ValueError(f"{name} is {count!r}, but must be a whole number from 1 to {count_max}")

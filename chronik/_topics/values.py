@@ -1,0 +1,85 @@
+"""The type of one topic's values, and what a schema registry has to do with them."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from chronik._formats.framing import split_value
+from chronik._kafka.records.reader import Record
+from chronik._topics.codecs import VALUE_ERRORS, Codec, JsonCodec, Verbatim, json_codec, name_of
+from chronik._topics.errors import InvalidValueError, TopicError
+from chronik._topics.schemas import Schemas
+
+
+class Values:
+    """The type is examined at its first use, when the names in its annotations exist."""
+
+    def __init__(self, topic: str, kind: Any, has_schema: bool) -> None:
+        self._topic = topic
+        self._kind = kind
+        self._is_verbatim = kind is bytes or kind is str
+        self._has_schema = has_schema
+        self._prefixes: WeakKeyDictionary[Schemas, bytes] = WeakKeyDictionary()
+        if has_schema and self._is_verbatim:
+            raise TypeError(f"topic {topic} has schema=True, but {name_of(kind)} has no schema; use a dataclass or a pydantic model")
+
+    @cached_property
+    def _codec(self) -> Codec:
+        """Raises TypeError if the type cannot be stored."""
+        return Verbatim(self._kind) if self._is_verbatim else self._json
+
+    @cached_property
+    def _json(self) -> JsonCodec:
+        return json_codec(self._kind)
+
+    def check_type(self) -> None:
+        """Raise TopicError if the type cannot be stored."""
+        try:
+            _ = self._codec
+        except TypeError as error:
+            raise TopicError(f"topic {self._topic}: {error}") from None
+
+    def needs_registration(self, schemas: Schemas) -> bool:
+        return self._has_schema and schemas not in self._prefixes
+
+    def register(self, schemas: Schemas) -> None:
+        """Blocks. Raises ClientError."""
+        if self.needs_registration(schemas):
+            self._prefixes[schemas] = schemas.register(self._topic, self._json.schema())
+
+    def encode(self, value: Any, schemas: Schemas) -> bytes | None:
+        """Call `register` first. Raises InvalidValueError."""
+        codec = self._codec
+        try:
+            data = codec.encode(value)
+        except VALUE_ERRORS as error:
+            raise InvalidValueError(f"the value for topic {self._topic} is not a valid {name_of(self._kind)}: {error}") from None
+        return self._prefixes[schemas] + data if self._has_schema and data is not None else data
+
+    def needs_registry(self, record: Record, schemas: Schemas) -> bool:
+        """Whether `decode` would block."""
+        if self._is_verbatim:
+            return False
+        schema_id, data = split_value(record)
+        return bool(schema_id) and schema_id not in schemas.decoders and not _is_json_object(data)
+
+    def decode(self, record: Record, partition: int, schemas: Schemas) -> Any:
+        """Raises InvalidValueError, and ClientError if the registry fails."""
+        codec = self._codec
+        try:
+            schema_id, data = (b"", b"") if self._is_verbatim else split_value(record)
+            if not schema_id:
+                return codec.decode(record.value)
+            if _is_json_object(data):
+                return codec.decode(data)
+            return self._json.convert(schemas.load(schema_id)(data))
+        except VALUE_ERRORS as error:
+            place = f"the record at offset {record.offset} of {self._topic}-{partition}"
+            raise InvalidValueError(f"{place} is not a valid {name_of(self._kind)}: {error}") from None
+
+
+def _is_json_object(data: bytes) -> bool:
+    """JSON needs no schema to be read. Avro would begin so only with the number -62, and Protobuf never."""
+    return data.startswith(b'{"') and data.endswith(b"}")

@@ -1,0 +1,251 @@
+"""Runs one handler: takes jobs from a share consumer, calls the function, and turns the result into a verdict.
+
+It lives on an event loop. The consumer's own thread renews the locks, so they last while the loop is blocked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+from weakref import WeakSet
+
+from chronik._kafka.client.errors import ClientError
+from chronik._kafka.client.queues.provisioning import Upkeep, ensure_topic
+from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.queues.share_holdings import Job
+from chronik._kafka.client.retries import is_retriable
+from chronik._kafka.sharing import Verdict
+from chronik._topics import tracing
+from chronik._topics.calling import Caller
+from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError, explained
+from chronik._topics.handlers import Handler
+from chronik._topics.link import link_to
+from chronik._topics.provisioning import create_topic, ensure_group
+from chronik._topics.record import received
+from chronik._topics.troubles import Troubles
+
+log = logging.getLogger("chronik")
+
+REQUEST_S = 3.0
+"""Of the requests that find leaders. A silent broker should not delay them for long."""
+AHEAD_S = 0.1
+"""It fetches as many jobs ahead as it has finished in this time. So slow handlers keep no job from other processes."""
+AHEAD_MAX = 1000
+REGISTRY_PAUSE_S = 1.0
+
+
+class Failure(NamedTuple):
+    error: BaseException
+    is_dead: bool
+
+
+class Worker:
+    """`on_failure` is for tests: with it, a job that has failed comes back without a wait."""
+
+    def __init__(self, handler: Handler, on_failure: Callable[[Failure], None] | None = None) -> None:
+        self.handler = handler
+        self.link = link_to(handler.destination)
+        self.troubles = Troubles()
+        self.crash: Exception | None = None
+        """Why the consumer's thread has ended."""
+        self.finished = 0
+        """The attempts that have ended."""
+        self._on_failure = on_failure
+        self._loop = asyncio.get_running_loop()
+        self._caller = Caller(handler.function, handler.concurrency)
+        self._consumer: ShareConsumer | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_called = False
+        self._is_stopping = False
+        self._finished_before = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def busy(self) -> int:
+        return len(self._tasks)
+
+    async def start(self) -> None:
+        """Raises TopicError if the cluster refuses the handler. For a cluster that is away, it waits in the background."""
+        handler = self.handler
+        handler.values.check_type()
+        await self._caller.on_thread(self._prepare)
+        upkeep = Upkeep(handler.group.name, create_topic, partial(ensure_group, handler.group), None, log)
+        consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, upkeep, self._call_for_jobs, log, self._note_trouble)
+        self._consumer = consumer
+        _consumers.add(consumer)
+        consumer.limit(handler.concurrency)
+        consumer.subscribe([handler.topic])
+
+    async def stop(self) -> None:
+        """Give back the jobs that have not begun, and wait for the others. If it is cancelled, so are they."""
+        self._is_stopping = True
+        consumer = self._consumer
+        try:
+            if consumer is not None:
+                consumer.subscribe(())
+                await asyncio.gather(*self._tasks, return_exceptions=True)
+        finally:
+            self._caller.close()
+            if consumer is not None:
+                _consumers.discard(consumer)
+                await asyncio.to_thread(consumer.close)
+
+    def cancel(self) -> None:
+        """Before `stop`: do not let the jobs finish. A plain function cannot be interrupted, and goes on without its lock."""
+        self._is_stopping = True
+        for task in self._tasks:
+            task.cancel()
+
+    def _prepare(self) -> None:
+        try:
+            with self.link.client(REQUEST_S) as client:
+                ensure_topic(client, self.handler.topic, create_topic)
+                ensure_group(self.handler.group, client)
+        except (ClientError, OSError) as error:
+            if not is_retriable(error):
+                raise TopicError(f"{self.handler.name} cannot start: {explained(error)}") from None
+            log.warning("%s waits for the cluster: %s", self.handler.name, explained(error))
+
+    def _note_trouble(self, error: Exception) -> None:
+        self.troubles.add(error, time.monotonic())
+
+    # Taking jobs
+
+    def _call_for_jobs(self) -> None:
+        """Called on any thread."""
+        if not self._is_called:
+            self._is_called = True
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._take_jobs)
+
+    def _take_jobs(self) -> None:
+        self._is_called = False
+        consumer = self._consumer
+        try:
+            while consumer is not None and not self._is_stopping and len(self._tasks) < self.handler.concurrency:
+                job = consumer.take()
+                if job is None:
+                    return
+                self._tasks.add(self._loop.create_task(self._work(consumer, job)))
+        except ConnectionError as error:
+            log.error("%s has stopped", self.handler.name, exc_info=error)
+            self.crash = error
+            self._is_stopping = True
+
+    def _fit_prefetch(self, consumer: ShareConsumer) -> None:
+        ahead = min(self.finished - self._finished_before, AHEAD_MAX)
+        self._finished_before = self.finished
+        self._timer = self._loop.call_later(AHEAD_S, self._fit_prefetch, consumer) if ahead else None
+        if not self._is_stopping:
+            consumer.limit(self.handler.concurrency + ahead)
+
+    # One job
+
+    async def _work(self, consumer: ShareConsumer, job: Job) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        try:
+            await self._attempt(consumer, job)
+        except BaseException as error:
+            is_interrupted = task.cancelling() or isinstance(error, KeyboardInterrupt | GeneratorExit)
+            if isinstance(error, KeyboardInterrupt) or (is_interrupted and self._is_stopping):
+                consumer.settle(job, Verdict.RELEASE, delay_ms=0, counts=False)
+                raise
+            self._fail(consumer, job, error)
+        finally:
+            self.finished += 1
+            self._tasks.discard(task)
+            if self._timer is None:
+                self._timer = self._loop.call_later(AHEAD_S, self._fit_prefetch, consumer)
+            if not self._is_called:
+                self._is_called = True
+                self._loop.call_soon(self._take_jobs)
+
+    async def _attempt(self, consumer: ShareConsumer, job: Job) -> None:
+        handler = self.handler
+        try:
+            needs_registry = handler.values.needs_registry(job.record, self.link.schemas)
+            value = await self._decode_patiently(job) if needs_registry else self._decode(job)
+        except InvalidValueError as error:
+            log.error("Dead letter of %s: %s", handler.name, error)
+            self._give_up(consumer, job, error, str(error))
+            return
+        if job.delivery > 1:
+            await self._caller.on_thread(consumer.begin, job)
+        with tracing.processing(handler.topic, handler.group.name, job.record):
+            if handler.takes_record:
+                await self._caller.call(value, received(value, handler.topic, job.source.number, job.record, job.delivery))
+            else:
+                await self._caller.call(value)
+        consumer.settle(job, Verdict.ACCEPT)
+
+    def _decode(self, job: Job) -> Any:
+        return self.handler.values.decode(job.record, job.source.number, self.link.schemas)
+
+    async def _decode_patiently(self, job: Job) -> Any:
+        """A registry that is away is no fault of the record, and uses up none of its attempts."""
+        while not self._is_stopping:
+            try:
+                return await self._caller.on_thread(self._decode, job)
+            except ClientError as error:
+                if self.troubles.lasting(time.monotonic()) is None:
+                    log.warning("%s waits for a schema: %s", self.handler.name, explained(error))
+                self._note_trouble(error)
+                await asyncio.sleep(REGISTRY_PAUSE_S)
+        raise Retry(after=0)
+
+    def _fail(self, consumer: ShareConsumer, job: Job, error: BaseException) -> None:
+        handler = self.handler
+        place = f"{handler.name} at offset {job.record.offset} of {handler.topic}-{job.source.number}"
+        attempt = f"attempt {job.delivery} of {handler.group.attempts}"
+        if isinstance(error, Retry):
+            log.debug("%s asks for another try in %g s", place, error.after)
+            self._release(consumer, job, error, error.after)
+        elif isinstance(error, Reject):
+            log.error("%s has made a dead letter: %r", place, error)
+            self._give_up(consumer, job, error, _reason(error))
+        elif job.delivery >= handler.group.attempts:
+            log.error("%s has failed in its last attempt, and made a dead letter", place, exc_info=error)
+            self._give_up(consumer, job, error, _reason(error))
+        else:
+            wait_s = handler.wait_s(job.delivery)
+            log.warning("%s has failed in %s; the next is in %g s", place, attempt, wait_s, exc_info=error)
+            self._release(consumer, job, error, wait_s)
+
+    def _release(self, consumer: ShareConsumer, job: Job, error: BaseException, wait_s: float) -> None:
+        if self._on_failure is not None:
+            self._on_failure(Failure(error, is_dead=False))
+            wait_s = 0
+        consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * wait_s), counts=not isinstance(error, Retry))
+
+    def _give_up(self, consumer: ShareConsumer, job: Job, error: BaseException, reason: str) -> None:
+        if self._on_failure is not None:
+            self._on_failure(Failure(error, is_dead=True))
+        consumer.settle(job, Verdict.REJECT, reason=reason)
+
+
+def _reason(error: BaseException) -> str:
+    """The exception in the first line, for lists, and then its traceback."""
+    described = traceback.TracebackException.from_exception(error)
+    described.stack[:] = [frame for frame in described.stack if os.path.dirname(frame.filename) != os.path.dirname(__file__)]
+    return "".join((*described.format_exception_only(), "\n", *described.format())).rstrip()
+
+
+_consumers: WeakSet[ShareConsumer] = WeakSet()
+
+
+def _after_fork() -> None:
+    for consumer in list(_consumers):
+        consumer.abandon()
+    _consumers.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,124 @@
+"""`chronik run` as a process."""
+
+import signal
+import subprocess
+
+import psutil
+import pytest
+
+import chronik
+from tests.topics.support import CHRONIK, PATIENCE_S, environment, reasons, started, wait_for_text
+
+SHOP = """
+import os, time
+import chronik
+
+jobs = chronik.Topic("jobs", str)
+
+@jobs.handler(group="workers", concurrency=1, attempts=2)
+def work(job):
+    print("began", job)
+    if job == "crash":
+        os._exit(9)
+    while job == "long" and not os.path.exists("go"):
+        time.sleep(0.02)
+    print("did", job)
+
+@jobs.handler(group="others")
+def other(job):
+    print("other", job)
+"""
+jobs = chronik.Topic("jobs", str)
+
+
+@pytest.fixture
+def folder(tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP)
+    return tmp_path
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_lets_the_running_value_finish(kafka, folder, number):
+    jobs.send_many(["long", "next"])
+    with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop.py:work") as process:
+        wait_for_text(kafka, folder / "log", "began long")
+        process.send_signal(number)
+        wait_for_text(kafka, folder / "log", "Waiting for the values that have begun: 1")
+        (folder / "go").touch()
+        assert process.wait(PATIENCE_S) == 0
+    log = (folder / "log").read_text()
+    assert "shop.work handles topic jobs in group workers" in log and "did long" in log
+    assert "next" not in log and "other" not in log
+    assert kafka.lag("workers") == 1
+
+
+def test_a_second_signal_stops_at_once_and_the_value_comes_again(kafka, folder):
+    jobs.send("long")
+    with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop") as process:
+        wait_for_text(kafka, folder / "log", "began long")
+        process.terminate()
+        wait_for_text(kafka, folder / "log", "Waiting for")
+        process.terminate()
+        assert process.wait(PATIENCE_S) == 1
+    seen = []
+    kafka.run(jobs.handler(group="workers")(seen.append))
+    assert seen == ["long"]
+
+
+def test_a_value_that_kills_its_process_ends_as_a_dead_letter(kafka, folder):
+    kafka.configure_group("workers", {"share.redelivery.backoff.ms": 0, "share.delivery.count.limit": 2})
+    jobs.send("crash")
+    for _ in range(2):
+        with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop:work") as process:
+            assert process.wait(PATIENCE_S) == 9
+    assert reasons(kafka, "workers", 1) == ["Offset delivery count exceeded the threshold."]
+
+
+@pytest.mark.slow
+@pytest.mark.chronik(users={"shop": "secret"}, acls=True)
+def test_it_exits_when_it_can_no_longer_work(kafka, folder):
+    kafka.allow("shop", "all", topic="*", group="*")
+    with started(folder, kafka.celery_url().replace("secret", "wrong"), *CHRONIK, "run", "shop") as process:
+        assert process.wait(PATIENCE_S) == 1
+    assert "SASL_AUTHENTICATION_FAILED" in (folder / "log").read_text()
+    jobs.send("first")
+    with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop:work") as process:
+        wait_for_text(kafka, folder / "log", "did first")
+        kafka.deny("shop", "read", topic="jobs")
+        assert process.wait(PATIENCE_S) == 1
+    log = (folder / "log").read_text()
+    assert "error: shop.work cannot work" in log and "TOPIC_AUTHORIZATION_FAILED" in log and "secret" not in log
+
+
+def test_reload_runs_the_new_code_also_after_a_mistake(kafka, folder):
+    jobs.send("first")
+    with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop:work", "--reload") as process:
+        try:
+            wait_for_text(kafka, folder / "log", "did first")
+            (folder / "shop.py").write_text("def (")
+            wait_for_text(kafka, folder / "log", "SyntaxError")
+            (folder / "shop.py").write_text(SHOP.replace('"did"', '"finished"'))
+            jobs.send("second")
+            wait_for_text(kafka, folder / "log", "finished second")
+            (child,) = psutil.Process(process.pid).children()
+        finally:
+            process.terminate()
+            assert process.wait(PATIENCE_S) == 0
+    assert not child.is_running()
+
+
+@pytest.mark.parametrize(
+    ("target", "code", "message"),
+    [
+        ("shpo", 2, "there is no module shpo"),
+        ("../shop.py", 2, "there is no module ../shop.py"),
+        ("shop:wrok", 2, "module shop has no wrok"),
+        ("shop:jobs", 2, "is not a handler"),
+        ("json", 2, "no handler is declared"),
+        ("broken", 1, "No module named 'missing_library'"),
+    ],
+)
+def test_a_wrong_target_is_named(folder, target, code, message):
+    (folder / "broken.py").write_text("import missing_library")
+    done = subprocess.run([*CHRONIK, "run", target], cwd=folder, env=environment("chronik://"), capture_output=True, text=True, check=False)
+    assert (done.returncode, message in done.stderr) == (code, True), done.stderr

@@ -1,0 +1,137 @@
+"""Topics and Confluent's serializers read each other's records, and traces pass from senders to handlers."""
+
+import asyncio
+import json
+import subprocess
+import sys
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+
+import pydantic
+import pytest
+from confluent_kafka.schema_registry import SchemaRegistryClient, header_schema_id_serializer
+from confluent_kafka.schema_registry.avro import AvroSerializer
+from confluent_kafka.schema_registry.json_schema import JSONDeserializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+
+import chronik
+from chronik._formats.registry import RegistryClient
+from chronik._kafka.client.errors import UnreachableError
+from chronik.testing import Schema
+from tests.topics.support import values
+
+NOON = datetime(2027, 3, 1, 12, 0, 0, 123456, tzinfo=UTC)
+AVRO = {
+    "type": "record",
+    "name": "Sale",
+    "fields": [
+        {"name": "number", "type": "long"},
+        {"name": "amount", "type": {"type": "bytes", "logicalType": "decimal", "precision": 30, "scale": 2}},
+        {"name": "at", "type": {"type": "long", "logicalType": "timestamp-micros"}},
+    ],
+}
+PROTOBUF = """syntax = "proto3"; import "google/protobuf/timestamp.proto";
+message Sale { int64 number = 1; string amount = 2; google.protobuf.Timestamp at = 3; }"""
+AMOUNT = Decimal("12345678901234567890.10")
+
+
+@dataclass
+class Plain:
+    number: int
+    amount: Decimal
+    at: datetime
+
+
+class Model(pydantic.BaseModel):
+    number: int
+    amount: Decimal
+    at: datetime
+
+
+@pytest.mark.parametrize("kind", [Plain, Model])
+def test_records_of_each_format_are_read_into_the_type(kafka, kind):
+    as_json = {"number": 0, "amount": str(AMOUNT), "at": NOON.isoformat()}
+    registry = SchemaRegistryClient(kafka.schema_registry_config())
+    serializer = AvroSerializer(registry, json.dumps(AVRO))
+    in_header = AvroSerializer(registry, json.dumps(AVRO), conf={"schema.id.serializer": header_schema_id_serializer})
+    for one in (serializer, in_header):
+        context = SerializationContext("avro", MessageField.VALUE, [])
+        kafka.produce("sales", one({"number": 0, "amount": AMOUNT, "at": NOON}, context), headers=context.headers)
+    kafka.produce("json", as_json, schema=Schema.json({"type": "object"}))
+    kafka.produce("protobuf", as_json, schema=Schema.protobuf(PROTOBUF))
+    kafka.produce("sales", *(kafka.records(topic)[0].value for topic in ("json", "protobuf")))
+    sales, seen = chronik.Topic("sales", kind), []
+    kafka.run(sales.handler(group="billing")(seen.append))
+    assert seen == values(sales) == [kind(number=0, amount=AMOUNT, at=NOON)] * 4
+
+
+def test_a_registry_that_is_away_makes_no_dead_letter(kafka, monkeypatch):
+    kafka.produce("sales", {"number": 7}, schema=Schema.avro({"type": "record", "name": "Sale", "fields": AVRO["fields"][:1]}))
+    failures, ask = [UnreachableError("away")] * 2, RegistryClient.ask
+
+    def failing(*arguments):
+        if failures:
+            raise failures.pop()
+        return ask(*arguments)
+
+    monkeypatch.setattr(RegistryClient, "ask", failing)
+    seen = []
+    assert kafka.run(chronik.Topic("sales", dict).handler(group="billing", attempts=1)(seen.append)) == []
+    assert seen == [{"number": 7}] and not failures
+
+
+@pytest.mark.parametrize("kind", [Plain, Model])
+def test_values_with_a_schema_pass_validation_and_confluents_deserializer(kafka, kind):
+    registry = SchemaRegistryClient(kafka.schema_registry_config())
+    kafka.produce("other", {}, schema=Schema.json({"type": "object"}))  # so that the id is not the version
+    kafka.create_topic("sales", config={"confluent.value.schema.validation": True})
+    sale = kind(number=1, amount=AMOUNT, at=NOON)
+    with pytest.raises(chronik.SendError):
+        chronik.Topic("sales", kind).send(sale)
+    sales = chronik.Topic("sales", kind, schema=True)
+    asyncio.run(sales.asend(sale))
+    (stored,) = kafka.records("sales")
+    found = JSONDeserializer(None, schema_registry_client=registry)(stored.value, SerializationContext("sales", MessageField.VALUE))
+    assert found == {"number": 1, "amount": str(AMOUNT), "at": "2027-03-01T12:00:00.123456Z"}
+    assert int.from_bytes(stored.value[:5]) == registry.get_latest_version("sales-value").schema_id == 2
+    assert values(sales) == [sale]
+
+
+@pytest.mark.parametrize("base", [Plain, Model])
+def test_a_field_with_a_default_can_be_added_and_one_without_is_refused(kafka, base):
+    def extended(**default):
+        made = type("Sale", (base,), {"__annotations__": {"note": str | None}, **default})
+        return dataclass(made) if base is Plain else made
+
+    for kind in (base, extended(note=None)):
+        chronik.Topic("sales", kind, schema=True).send(kind(number=1, amount=AMOUNT, at=NOON))
+    strict = extended()
+    with pytest.raises(chronik.SendError, match="only add fields with defaults"):
+        chronik.Topic("sales", strict, schema=True).send(strict(number=1, amount=AMOUNT, at=NOON, note="a"))
+    assert len(kafka.records("sales")) == 2
+
+
+def test_the_span_of_a_handler_is_a_child_of_the_senders():
+    """In a process of its own, because a tracer provider can be set only once."""
+    program = """
+import chronik
+from chronik.testing import Cluster
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+
+trace.set_tracer_provider(TracerProvider())
+texts, spans = chronik.Topic("texts", str), []
+texts.handler(group="plain")(lambda text: spans.append(trace.get_current_span()))
+
+@texts.handler(group="async")
+async def handle(text):
+    spans.append(trace.get_current_span())
+
+with Cluster() as kafka:
+    with trace.get_tracer("shop").start_as_current_span("request") as request:
+        texts.send("a")
+    kafka.run()
+assert [(one.name, one.parent.span_id) for one in spans] == [("process texts", request.context.span_id)] * 2
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -1,0 +1,136 @@
+"""Each kind of type gets its values back exactly, and no data makes decoding fail in another way than with InvalidValueError."""
+
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from typing import Literal, TypedDict
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from chronik import InvalidValueError, TopicError
+from chronik._kafka.client.errors import RefusedError, UnreachableError
+from chronik._kafka.records.reader import Record
+from chronik._topics.schemas import Schemas
+from chronik._topics.troubles import Troubles
+from chronik._topics.values import Values
+
+FIELDS = {"text": str, "number": int, "amount": Decimal, "at": datetime, "day": date, "id": UUID}
+Model = pydantic.create_model("Model", **{name: (kind, ...) for name, kind in FIELDS.items()})
+KINDS = [dataclass(type("Plain", (), {"__annotations__": FIELDS})), TypedDict("Typed", FIELDS), msgspec.defstruct("Struct", FIELDS.items()), Model]
+NO_REGISTRY = Schemas(None)
+
+
+def stored(kind, value):
+    return Values("t", kind, False).encode(value, NO_REGISTRY)
+
+
+def read(kind, data, headers=()):
+    return Values("t", kind, False).decode(Record(0, 0, None, data, headers), 0, NO_REGISTRY)
+
+
+@given(
+    st.fixed_dictionaries(
+        {
+            "text": st.text(),
+            "number": st.integers(),
+            "amount": st.decimals(allow_nan=False, allow_infinity=False),
+            "at": st.datetimes(timezones=st.sampled_from([None, UTC])),
+            "day": st.dates(),
+            "id": st.uuids(),
+        }
+    ),
+    st.sampled_from(KINDS),
+    st.sampled_from(KINDS),
+)
+def test_each_kind_reads_what_each_has_written(fields, writer, reader):
+    found = read(reader, stored(writer, writer(**fields)))
+    assert found == reader(**fields)
+    assert str(found["amount"] if isinstance(found, dict) else found.amount) == str(fields["amount"])
+
+
+@given(st.sampled_from([*KINDS, str, dict]), st.binary(max_size=30), st.sampled_from([b"", b"\0\0\0\0\1", b'{"text":']), st.binary(max_size=18))
+def test_other_data_is_read_or_invalid(kind, data, prefix, header):
+    try:
+        read(kind, prefix + data, [("__value_schema_id", header)])
+    except InvalidValueError as error:
+        assert "offset 0 of t-0" in str(error)
+
+
+@pytest.mark.parametrize("kind", [dict[str, Decimal], pydantic.RootModel[dict[str, Decimal]]])
+def test_a_long_number_of_another_writer_keeps_its_digits(kind):
+    value = read(kind, b'{"amount": 12345678901234567890.123456780}')
+    assert str(getattr(value, "root", value)["amount"]) == "12345678901234567890.123456780"
+
+
+class Paid(pydantic.BaseModel):
+    kind: Literal["paid"] = "paid"
+    order_id: int = pydantic.Field(alias="orderId")
+
+
+class Shipped(pydantic.BaseModel):
+    kind: Literal["shipped"] = "shipped"
+
+
+@dataclass
+class Holder:
+    paid: Paid
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Paid | Shipped, Shipped()),
+        (list[Paid], [Paid(orderId=1)]),
+        (Holder, Holder(Paid(orderId=1))),
+        (Paid | None, None),
+        (bytes, b"\0" * 6),
+        (str, "é"),
+    ],
+)
+def test_composed_types(kind, value):
+    assert read(kind, stored(kind, value)) == value
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Holder, Holder("text")),
+        (Paid, Shipped()),
+        (list[int], ["a"]),
+        (str, b"a"),
+        (bytes, "a"),
+        (dict, {"a": object()}),
+        (Login, Login(password="a")),
+    ],
+)
+def test_a_value_that_would_not_be_read_back_is_not_sent(kind, value):
+    with pytest.raises(InvalidValueError, match="the value for topic t is not a valid"):
+        stored(kind, value)
+
+
+def test_a_type_without_json_is_named():
+    class Opaque:
+        pass
+
+    with pytest.raises(TopicError, match=r"topic t: Opaque cannot be stored as JSON.*Use a dataclass"):
+        Values("t", Opaque, False).check_type()
+
+
+def test_only_a_refusal_that_lasts_is_final():
+    troubles, away, denied = Troubles(), UnreachableError("away"), RefusedError("fetch", 29)
+    for second in range(100):
+        troubles.add(denied if second == 50 else away, second)
+    assert (troubles.lasting(100), troubles.final(100), troubles.lasting(110)) == (away, None, None)
+    for second in range(200, 211):
+        assert troubles.final(second) is None
+        troubles.add(denied, second)
+    assert troubles.final(211) is denied
