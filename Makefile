@@ -75,12 +75,14 @@ check: $(STAMP)
 	$(BIN)/lint-imports
 	$(BIN)/python -m tools.codec --check
 	$(BIN)/python -m tools.apis_page --check
+	$(BIN)/python -m tools.python_page --check
 	$(BIN)/python -m tools.grpc_code --check
 
 # Write the codec, gRPC's code and the reference pages again.
 generate: $(STAMP)
 	$(BIN)/python -m tools.codec
 	$(BIN)/python -m tools.apis_page
+	$(BIN)/python -m tools.python_page
 	$(BIN)/python -m tools.grpc_code
 	$(BIN)/python -m pytest -q tests/golden/test_references.py tests/golden/test_commands_page.py --rewrite-golden
 

@@ -19,14 +19,13 @@ from benchmarks.ports import free_base
 from chronik._packages import CHECKOUT
 from tests.needs import lacking
 from tests.packaging import conda
+from tests.systems import tutorial
 from tools import wheels
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1800)]
-PAGE = (CHECKOUT / "docs/getting-started/tutorial.md").read_text()
+PAGE = tutorial.PAGE
 (LIBRARIES,) = re.findall(r"^pip install ~/chronik (.*)$", PAGE, re.MULTILINE)
 (LATER_LIBRARIES,) = re.findall(r"^pip install (duckdb.*)$", PAGE, re.MULTILINE)
-FILES = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", PAGE, re.DOTALL)
-STEPS = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", PAGE, re.MULTILINE)
 
 
 @pytest.fixture(scope="module", params=["3.11", "3.14", "3.15"])
@@ -47,21 +46,15 @@ def pure_wheel(tmp_path_factory):
     return str(wheels.build(source, "wheel", sys.executable, folder))
 
 
-def without_duration(output):
-    return re.sub(r" in [\d.]+s.*", "", output).split()
-
-
 def follow_the_tutorial(user):
     base = free_base([10 * node + offset for node in range(3) for offset in (0, 1, 5, 6, 7)])
-    for name, text in FILES:
-        (user.project / name).write_text(text)
+    tutorial.save_files(user.project)
     with user.start("chronik-server", "dev", "--format", "json", "--kafka-port", str(base), "--admin-port", str(base + 5)) as cluster:
         try:
             user.variables["CHRONIKCTL_BOOTSTRAP_SERVERS"] = json.loads(cluster.stdout.readline())["bootstrap_servers"]
             user.variables["CHRONIKCTL_ADMIN"] = f"127.0.0.1:{base + 5}"
-            for command, expected in STEPS:
-                output = user.run("sh", "-c", command.replace("127.0.0.1:9092", f"127.0.0.1:{base}"))
-                assert without_duration(output) == without_duration(expected), command
+            user.variables["CHRONIK_URL"] = f"chronik://127.0.0.1:{base}"
+            tutorial.follow(user.start, lambda command: user.run("sh", "-c", command))
         finally:
             cluster.send_signal(signal.SIGINT)
     logs = [file.read_text() for file in user.project.glob("chronik-dev/node-*/node.log")]
@@ -73,7 +66,6 @@ def follow_the_tutorial(user):
 
 @pytest.mark.parametrize(("source", "installer"), [("wheel", "uv"), ("git", "pip")])
 def test_the_tutorial_works(python, source, installer, request, capsys):
-    assert len(FILES) == 2 and STEPS[-1][0] == "pytest -q"
     account = pwd.getpwnam("nobody") if os.geteuid() == 0 else None
     with newcomer(account) as user:
         assert user.run("id", "-u").strip() != "0"

@@ -1,4 +1,4 @@
-"""Tests for every system: `python -m pytest tests/systems`. They need Chronik, pytest-timeout, confluent-kafka and kafka-python."""
+"""Tests for every system: `python -m pytest tests/systems`. They need Chronik, pytest-timeout, confluent-kafka, kafka-python and httpx."""
 
 import json
 import os

@@ -4,11 +4,13 @@ import json
 import os
 import re
 import shlex
+import signal
+import subprocess
 import sys
-from pathlib import Path
 
 import psutil
 import pytest
+import tutorial
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from websockets.sync.client import connect
@@ -17,7 +19,6 @@ from wal import system
 
 pytestmark = pytest.mark.long
 
-TUTORIAL = Path(__file__).parents[2] / "docs/getting-started/tutorial.md"
 AWKWARD = ["orders", "Orders", "orders.", "con", "nul.events", "L" * 249]
 SMALL = {"segment.bytes": str(1 << 20), "file.delete.delay.ms": "0"}
 CONSOLE = "session overview brokers topics topic?topic=orders topic/settings?topic=orders groups schemas users acls quotas requests history"
@@ -196,6 +197,33 @@ def test_workers_and_several_machines_are_refused_at_once(user, flags):
     assert not (user.folder / "data").exists()
 
 
+def test_chronik_run_finishes_its_value_at_a_signal(user):
+    program = """
+import pathlib, time, chronik
+
+jobs = chronik.Topic("jobs", str)
+
+@jobs.handler(group="workers")
+def work(job):
+    pathlib.Path("began").touch()
+    time.sleep(2)
+    pathlib.Path("done").write_text(job)
+"""
+    (user.folder / "shop.py").write_text(program)
+    start(user)
+    user.environment["CHRONIK_URL"] = user.bootstrap
+    user.run(sys.executable, "-c", "import shop; shop.jobs.send('first')")
+    command = [sys.executable, "-m", "chronik._topics.command", "run", "shop"]
+    worker = subprocess.Popen(command, cwd=user.folder, env=user.environment, creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0))
+    try:
+        user.wait("the handler", (user.folder / "began").exists)
+        worker.send_signal(getattr(signal, "CTRL_BREAK_EVENT", signal.SIGTERM))
+        assert worker.wait(60) == 0
+    finally:
+        worker.kill()
+    assert (user.folder / "done").read_text() == "first"
+
+
 def test_the_tutorial(user):
     def start_dev():
         user.log.write_bytes(b"")
@@ -204,17 +232,19 @@ def test_the_tutorial(user):
         assert dev.poll() is None, user.log.read_text("utf-8")
         return dev, psutil.Process(dev.pid).children()
 
-    page = TUTORIAL.read_text("utf-8")
-    for name, text in re.findall(r"```python\n# (\w+\.py)\n(.*?)```", page, re.DOTALL):
-        (user.folder / name).write_text(text)
-    programs = {"kraft-ctl": user.command("kraft-ctl"), "python": [sys.executable], "pytest": [sys.executable, "-m", "pytest", "-W", "ignore"]}
-    steps = re.findall(r"^\$ (?:printf '(.*)' \| )?(.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
+    def run(command):
+        program, *arguments = shlex.split(command)
+        return user.run(*programs[program], *arguments)
+
+    def start_service(*command):
+        variables = {**os.environ, "CHRONIK_URL": user.bootstrap}
+        return subprocess.Popen([sys.executable, "-m", *command], cwd=user.folder, env=variables)
+
+    tutorial.save_files(user.folder)
+    programs = {"kraft-ctl": user.command("kraft-ctl"), "pytest": [sys.executable, "-m", "pytest", "-W", "ignore"]}
     dev, nodes = start_dev()
-    for text, command, expected in steps:
-        program, *arguments = shlex.split(command.replace("127.0.0.1:9092", user.bootstrap))
-        printed = user.run(*programs[program], *arguments, text=text.replace("\\n", "\n"))
-        assert printed.partition(" in ")[0].split() == expected.partition(" in ")[0].split()
-    assert len(steps) >= 7 and b"orders" in json.dumps(user.http("/console/api/topics")).encode()
+    tutorial.follow(start_service, run)
+    assert b"orders" in json.dumps(user.http("/console/api/topics")).encode()
     task = f"/admin/tasks/{user.http('/admin/cluster/restart', {'node_ids': [2]})['id']}"
     user.wait("the restart of node 2", lambda: user.http(task)["state"] == "done")
     assert (user.folder / "chronik-dev/node-2/node.log").read_text("utf-8").count("Ready after") == 2

@@ -26,7 +26,7 @@ FOLDER = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "chron
 BASE = FOLDER / "python"
 VENV = FOLDER / "venv"
 PREFIX = FOLDER / "wine"
-TEST_TOOLS = ("pytest", "pytest-timeout", "confluent-kafka", "kafka-python")
+TEST_TOOLS = ("pytest", "pytest-timeout", "confluent-kafka", "kafka-python", "httpx")
 ONLY_ON_WINDOWS = ("colorama",)
 """pip evaluates the markers of dependencies for the system on which it runs."""
 SWITCHED_OFF = "winedbg.exe,wbemprox=d"

@@ -1,0 +1,106 @@
+"""The programs of the guide and the README run as they are printed, and mypy checks their users."""
+
+import asyncio
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.topics.support import CHRONIK, PATIENCE_S, environment, started, wait_for_text
+
+ROOT = Path(__file__).parents[2]
+pytestmark = pytest.mark.slow
+
+
+def save_programs(page, folder):
+    text = (ROOT / page).read_text()
+    programs = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", text, re.DOTALL)
+    assert len(programs) == text.count("```python")
+    for name, program in programs:
+        (folder / name).write_text(program)
+
+
+def python(kafka, folder, *arguments, status=0):
+    done = subprocess.run([sys.executable, *arguments], cwd=folder, env=environment(kafka.celery_url()), capture_output=True, text=True, check=False)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_the_readme(kafka, tmp_path):
+    save_programs("README.md", tmp_path)
+    python(kafka, tmp_path, "shop.py")
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop"):
+        wait_for_text(kafka, tmp_path / "log", "billing Order(customer='ada', drink='espresso')")
+
+
+def test_the_guide(kafka, tmp_path):
+    save_programs("docs/guides/python.md", tmp_path)
+    assert "2 passed" in python(kafka, tmp_path, "-m", "pytest", "-q")
+    python(kafka, tmp_path, "sending.py")
+    assert len(python(kafka, tmp_path, "reading.py").splitlines()) == 10_003
+    health = "from fastapi.testclient import TestClient; from service import app\nwith TestClient(app) as web: print(web.get('/health').json())"
+    assert "ok" in python(kafka, tmp_path, "-c", health).splitlines()
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop", "mailing"):
+        kafka.wait_for(lambda: kafka.lag("billing") == kafka.lag("mail") == 2, PATIENCE_S)
+    assert kafka.sql("select sum(amount::decimal(12, 2))::text from orders").fetchall() == [("10007.20",)]
+
+
+def test_the_guides_taskiq_worker(kafka, tmp_path):
+    pytest.importorskip("taskiq")
+    save_programs("docs/guides/python.md", tmp_path)
+    send = "import asyncio; from tasks import greet; asyncio.run(greet.kiq('ada')); asyncio.run(greet.kicker().with_labels(delay=600).kiq('bob'))"
+    python(kafka, tmp_path, "-c", send)
+    with started(tmp_path, kafka.celery_url(), sys.executable, "-m", "taskiq", "worker", "tasks:broker", "--workers", "1") as worker:
+        try:
+            wait_for_text(kafka, tmp_path / "log", "hello ada")
+            kafka.wait_for(lambda: kafka.lag("taskiq") == 1, PATIENCE_S)
+        finally:
+            worker.terminate()
+            assert worker.wait(PATIENCE_S) == 0
+    assert "bob" not in (tmp_path / "log").read_text() and "Traceback" not in (tmp_path / "log").read_text()
+
+
+async def test_a_task_that_taskiq_drops_or_leaves_unfinished_comes_again(kafka):
+    taskiq = pytest.importorskip("taskiq")
+    from chronik.taskiq import ChronikBroker
+
+    broker = ChronikBroker()
+    await broker.kick(taskiq.BrokerMessage(task_id="1", task_name="greet", message=b"task", labels={}))
+    messages = broker.listen()
+    await anext(messages)
+    waiting = asyncio.ensure_future(anext(messages))
+    held = await asyncio.wait_for(waiting, PATIENCE_S)
+    await messages.aclose()
+    await broker.shutdown()
+    assert held.data == b"task" and kafka.lag("taskiq") == 1
+    messages = broker.listen()
+    (await asyncio.wait_for(anext(messages), PATIENCE_S)).ack()
+    await messages.aclose()
+    await broker.shutdown()
+    assert kafka.lag("taskiq") == 0
+
+
+def test_mypy_finds_wrong_values_and_handlers(shared_kafka, tmp_path):
+    save_programs("docs/guides/python.md", tmp_path)
+    mistakes = [
+        "orders.send('text')",
+        "orders.send_many([1])",
+        "orders.handler(group='a')(takes_text)",
+        "orders.handler(group='a')(takes_wrong_record)",
+        "[record.value.drink for record in orders.read()]",
+    ]
+    head = [
+        "import chronik",
+        "from shop import Order, orders",
+        "def takes_text(order: str) -> None: ...",
+        "def takes_wrong_record(order: Order, record: chronik.Record[str]) -> None: ...",
+        "either = chronik.Topic[Order | None]('either', Order | None)",
+        "chronik.Topic('lists', list[int]).send([1])",
+    ]
+    (tmp_path / "wrong.py").write_text("\n".join(head + mistakes))
+    (tmp_path / "mypy.ini").write_text(f"[mypy]\nmypy_path = {ROOT}\nfollow_imports = silent\n[mypy-chronik._sql.*]\nfollow_imports = skip\n")
+    found = python(shared_kafka, tmp_path, "-m", "mypy", "shop.py", "sending.py", "mailing.py", "reading.py", "wrong.py", status=1)
+    lines = {(name, int(line)) for name, line in re.findall(r"^(\w+)\.py:(\d+): error", found, re.MULTILINE)}
+    assert lines == {("wrong", len(head) + place + 1) for place in range(len(mistakes))}, found
