@@ -8,6 +8,8 @@ from chronik._kafka.records.reader import Record
 
 HEADER_PREFIX = "__dlq.errors."
 MESSAGE_HEADER = HEADER_PREFIX + "message"
+RESENT_FOR = HEADER_PREFIX + "resent.for"
+"""Not in Kafka: the group whose dead letter this record repeats. The other groups have had the original."""
 
 
 class Origin(NamedTuple):
@@ -30,3 +32,12 @@ def origin_of(record: Record) -> Origin | None:
 
 def unmarked(record: Record) -> Record:
     return record._replace(headers=tuple(header for header in record.headers if not header[0].startswith(HEADER_PREFIX)))
+
+
+def resent(record: Record, group: str) -> Record:
+    """A dead letter of `group`, or its original, as it goes back into its topic."""
+    return record._replace(headers=(*unmarked(record).headers, (RESENT_FOR, group.encode())))
+
+
+def is_for_another_group(record: Record, group: str) -> bool:
+    return any(name == RESENT_FOR and value != group.encode() for name, value in record.headers)

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from types import UnionType
 from typing import Any, Generic, TypeVar, cast
 
+from chronik._kafka.dead_letters import RESENT_FOR
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._kafka.sharing import DELIVER_AT
 from chronik._topics import handlers, tracing
@@ -203,6 +204,7 @@ class Topic(Generic[T]):
 
 def _headers(given: Headers | None, delay: float | timedelta | None, at: datetime | None) -> Sequence[tuple[str, bytes]]:
     headers: dict[str, str | bytes] = {**(given or {}), **tracing.current_headers()}
+    headers.pop(RESENT_FOR, None)  # from a record whose headers are passed on; it would hide the new value from other groups
     if delay is not None and at is not None:
         raise ValueError("give either delay or at")
     if delay is not None:

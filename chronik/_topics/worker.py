@@ -21,6 +21,7 @@ from chronik._kafka.client.queues.provisioning import Upkeep, ensure_topic
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.client.retries import is_retriable
+from chronik._kafka.dead_letters import is_for_another_group
 from chronik._kafka.sharing import Verdict
 from chronik._topics import tracing
 from chronik._topics.calling import Caller
@@ -170,6 +171,9 @@ class Worker:
 
     async def _attempt(self, consumer: ShareConsumer, job: Job) -> None:
         handler = self.handler
+        if job.record.headers and is_for_another_group(job.record, handler.group.name):
+            consumer.settle(job, Verdict.ACCEPT)
+            return
         try:
             needs_registry = handler.values.needs_registry(job.record, self.link.schemas)
             value = await self._decode_patiently(job) if needs_registry else self._decode(job)

@@ -11,7 +11,8 @@ import pytest
 from confluent_kafka import Producer
 
 import chronik
-from tests.topics.support import PATIENCE_S, Order, reasons, settings, values
+from chronik._kafka.client.queues.resending import resend
+from tests.topics.support import PATIENCE_S, Order, client_of, reasons, settings, values
 
 orders = chronik.Topic("orders", Order)
 
@@ -97,6 +98,27 @@ def test_a_record_that_does_not_fit_is_a_dead_letter_with_the_reason(kafka):
     found = sorted(reasons(kafka, "billing", 4))
     assert found[0] == "the record at offset 0 of orders-0 is not a valid Order: Expected `int`, got `str` - at `$.number`"
     assert "the registry has no schema 99" in found[3]
+
+
+def test_a_dead_letter_that_is_sent_again_reaches_only_its_group(kafka):
+    calls = Counter()
+    copies = chronik.Topic("copies", Order)
+
+    @orders.handler(group="billing")
+    def bill(order, record):
+        calls["billing"] += 1
+        if calls["billing"] == 1:
+            raise chronik.Reject("not yet")
+        copies.send(order, headers=record.headers)
+
+    orders.handler(group="mail")(lambda order: calls.update(["mail"]))
+    copies.handler(group="archive")(lambda order: calls.update(["archive"]))
+    orders.send(Order(0))
+    kafka.run(check=False)
+    with client_of(kafka) as client:
+        assert resend(client, "billing", "dlq.billing", dry_run=False).count == 1
+    kafka.run()
+    assert calls == {"billing": 2, "mail": 1, "archive": 1}
 
 
 def test_a_value_waits_while_its_dead_letter_cannot_be_stored(kafka):

@@ -12,7 +12,7 @@ from chronik._formats import exact_json
 from chronik._formats.json_records import from_json
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.dead_letters import origin_of, unmarked
+from chronik._kafka.dead_letters import origin_of, resent
 from chronik._kafka.records.reader import Record
 from gateway.console.display import PARTS, Display, Typed, schema_header
 from gateway.console.reading import read_one
@@ -79,7 +79,7 @@ def resend(visit: Changing, body: Stored) -> Response:
         return _write(visit.client, body.topic, body.partition, record)
     if record.key is None and record.value is None:  # the group does not copy the contents of records
         record = read_one(visit.client, origin.topic, origin.partition, origin.offset)
-    return _write(visit.client, origin.topic, origin.partition, unmarked(record))
+    return _write(visit.client, origin.topic, origin.partition, resent(record, origin.group))
 
 
 def _write(client: Client, topic: str, partition: int | None, record: Record) -> Response:

@@ -16,7 +16,7 @@ from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import TOO_LARGE, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.dead_letters import Origin, origin_of, unmarked
+from chronik._kafka.dead_letters import Origin, origin_of, resent
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.compression import Codec
 from chronik._kafka.records.reader import Record
@@ -56,7 +56,7 @@ def _resend(client: Client, producers: Sequence[Producer], group: str, topic: st
             result.count += len(jobs)
             if jobs and not dry_run:
                 now_ms = round(1000 * time.time())
-                _write(producers, tp, [unmarked(job)._replace(timestamp=now_ms) for job in jobs.values()])
+                _write(producers, tp, [resent(job, group)._replace(timestamp=now_ms) for job in jobs.values()])
         if not dry_run:
             groups.commit(client, group + PROGRESS_SUFFIX, {(topic, number): end_offset})
     return result
