@@ -51,6 +51,14 @@ def give_up(consumer: Any, message: Message) -> None:
     message.reject()
 
 
+def reject_undecodable(consumer: Any, message: Message, error: Exception) -> None:
+    """In place of Celery's `on_decode_error`, which acknowledges the task. A worker with newer code may be able to read it."""
+    request = _request(message)
+    log.error("%s[%s] is rejected, because its body cannot be decoded: %r", request.task, request.id, error)
+    report(consumer, message, error)
+    message.reject()
+
+
 def report(consumer: Any, message: Message, error: Exception) -> None:
     """Do what Celery does for a task whose process was lost. An error in that is logged, and does not end the worker."""
     request = _request(message, with_body=True)
@@ -104,7 +112,8 @@ def _stores_errors(app: Any, request: Context) -> bool:
     task = app.tasks.get(request.task)
     if task is None:
         return True
-    return bool(task.store_errors_even_if_ignored or not (request.ignore_result or task.ignore_result))
+    is_ignored = task.ignore_result if request.ignore_result is None else request.ignore_result
+    return bool(task.store_errors_even_if_ignored or not is_ignored)
 
 
 def _has_succeeded(app: Any, request: Context) -> bool:

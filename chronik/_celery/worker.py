@@ -27,7 +27,7 @@ def install() -> None:
     signals.worker_init.connect(_on_init)
 
 
-class LastDeliveries(bootsteps.StartStopStep):  # type: ignore[misc]
+class DeadTasks(bootsteps.StartStopStep):  # type: ignore[misc]
     """A step of the worker's consumer. It runs for each new connection, before the first task is delivered."""
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
@@ -36,6 +36,8 @@ class LastDeliveries(bootsteps.StartStopStep):  # type: ignore[misc]
         channel = consumer.task_consumer.channel
         if isinstance(channel, Channel):
             channel.on_last_delivery = partial(dead_tasks.give_up, consumer)
+            consumer.on_decode_error = partial(dead_tasks.reject_undecodable, consumer)
+            consumer.task_consumer.on_decode_error = consumer.on_decode_error
 
 
 def _on_init(sender: Any, **_: Any) -> None:
@@ -46,7 +48,7 @@ def _on_init(sender: Any, **_: Any) -> None:
     Gossip.compatible_transports.add(SCHEME)
     signals.task_received.connect(_on_received)
     signals.task_prerun.connect(_on_start)
-    sender.app.steps["consumer"].add(LastDeliveries)
+    sender.app.steps["consumer"].add(DeadTasks)
     signals.task_unknown.connect(_on_unknown)
     signals.task_rejected.connect(_on_unreadable)
     if not _CELERY_REPORTS_REJECTS:

@@ -8,7 +8,7 @@ from importlib.util import find_spec
 import pytest
 from celery import chain, chord
 from celery.exceptions import MaxRetriesExceededError, NotRegistered, Reject
-from kombu.exceptions import ContentDisallowed, OperationalError
+from kombu.exceptions import ContentDisallowed, DecodeError, OperationalError
 
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.connection.client import Client, parse_servers
@@ -127,6 +127,37 @@ def test_callers_errbacks_chains_and_chords_learn_of_each_kind_of_dead_task(kafk
         assert second - first >= 0.3 and third - second >= 0.6
         assert len(kafka.records(f"dlq.{shop.group}")) == 7
         assert "is a dead letter" in shop.log("one")
+
+
+def test_the_caller_decides_whether_the_failure_of_a_dead_task_is_stored(kafka, tmp_path):
+    (tmp_path / "results").mkdir()
+    with Shop(kafka, tmp_path, result_backend=f"file://{tmp_path}/results") as shop:
+        kafka.configure_group(shop.group, {"share.delivery.count.limit": 3, "share.redelivery.backoff.ms": 0})
+        results = [shop.send(task, "dead", ignore_result=is_ignored) for task in ("ignored", "busy") for is_ignored in (False, True)]
+        shop.start("one", "solo", *QUIET)
+        shop.wait(lambda: len(shop.dead_letters()) == len(results))
+        assert [one.state for one in results] == ["FAILURE", "PENDING"] * 2
+
+
+def test_a_task_that_cannot_be_decoded_is_a_dead_letter(kafka, tmp_path):
+    """Celery itself acknowledges such a task, and so drops it."""
+    (tmp_path / "results").mkdir()
+    with Shop(kafka, tmp_path, result_backend=f"file://{tmp_path}/results") as shop:
+        bodies = {
+            "unknown-type": (b'[[{"__type__": "order", "__value__": 17}], {}, {}]', {}),
+            "cut-off": (b"[[1, 2", {}),
+            "not-compressed": (b"[[1, 2], {}, {}]", {"compression": "application/x-gzip"}),
+        }
+        with shop.app.producer_or_acquire() as producer:
+            for name, (body, headers) in bodies.items():
+                producer.publish(body, "celery", content_type="application/json", headers={"task": "add", "id": name} | headers)
+        after = shop.send("add", 1, 2)
+        shop.start("one", "solo", *QUIET)
+        assert after.get(PATIENCE_S, interval=0.05) == 3
+        shop.wait_until_done()
+        assert [one.value for one in kafka.records(f"dlq.{shop.group}")] == [body for body, _ in bodies.values()]
+        assert all(shop.app.AsyncResult(name).failed() for name in bodies)
+        assert isinstance(shop.app.AsyncResult("unknown-type").result, DecodeError)
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])

@@ -79,6 +79,11 @@ def busy(self, name):
     raise Reject("busy", requeue=True)
 
 
+@shared_task(name="ignored", acks_late=True, ignore_result=True)
+def ignored(name):
+    raise Reject("busy", requeue=True)
+
+
 @shared_task(name="lost", bind=True, acks_late=True, reject_on_worker_lost=True)
 def lost(self, name):
     """Kills its own process of the pool."""
