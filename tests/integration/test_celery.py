@@ -230,7 +230,6 @@ def test_delay_raises_when_the_task_cannot_be_stored(kafka, tmp_path):
 
 
 def test_a_process_goes_on_when_the_only_node_of_its_url_has_died(kafka_cluster):
-    kafka_cluster.wait_for(lambda: kafka_cluster.log(1).count("becomes a voter") == 2, PATIENCE_S)
     url = kafka_cluster.celery_url().split(";")[0]
     with Connection(url) as connection:
         Queue("jobs")(connection.default_channel).declare()
