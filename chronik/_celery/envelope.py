@@ -11,8 +11,7 @@ import msgspec
 from kombu.utils import json
 
 from chronik._kafka.records.reader import Record
-
-DELIVER_AT = "chronik.deliver.at"
+from chronik._kafka.sharing import DELIVER_AT
 
 
 @dataclass(slots=True)

@@ -11,7 +11,7 @@ from amqp.exceptions import ChannelError, NotFound, RecoverableConnectionError
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from chronik._celery.link import Link
-from chronik._celery.provisioning import ensure_topic, find_topic
+from chronik._celery.provisioning import ensure_topic
 from chronik._celery.publishing import is_for_one_process
 from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Binding, Declared, is_implied
 from chronik._celery.settings import warn_once
@@ -21,6 +21,7 @@ from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.queues.provisioning import find_topic
 from chronik._kafka.errors import ErrorCode
 
 PRIORITIES = "Chronik ignores the priorities of tasks, because a queue is a log; give urgent tasks a queue of their own"

@@ -5,11 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
-from chronik._celery.provisioning import ensure_topic, find_topic
+from chronik._celery.provisioning import ensure_topic
 from chronik._celery.settings import Names
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import NO_TOPIC, RefusedError
 from chronik._kafka.client.producing.producer import Producer
+from chronik._kafka.client.queues.provisioning import find_topic
 from chronik._kafka.records.reader import Record
 
 
