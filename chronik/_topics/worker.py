@@ -82,6 +82,7 @@ class Worker:
         self._consumer = consumer
         _consumers.add(consumer)
         consumer.limit(handler.concurrency)
+        consumer.suspect_from(handler.group.attempts)
         consumer.subscribe([handler.topic])
 
     async def stop(self) -> None:

@@ -175,6 +175,19 @@ def test_as_many_run_at_once_as_concurrency_says(kafka, is_async):
     assert max(peaks) == 20 and len(peaks) == 200
 
 
+def test_values_that_have_failed_often_still_run_at_once(kafka):
+    together = asyncio.Barrier(5)
+
+    @orders.handler(group="billing")
+    async def bill(order, record):
+        if record.attempt < 8:
+            raise OSError
+        await together.wait()
+
+    orders.send_many(map(Order, range(5)))
+    assert len(kafka.run(bill)) == 35
+
+
 def test_a_retry_keeps_its_place_among_the_values_of_its_key(kafka):
     calls = []
 

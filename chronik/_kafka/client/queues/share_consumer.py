@@ -17,7 +17,7 @@ from typing import Any
 
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.wakeup import Wakeup
-from chronik._kafka.client.queues.share_holdings import Holdings, Job
+from chronik._kafka.client.queues.share_holdings import SUSPECT_DELIVERY, Holdings, Job
 from chronik._kafka.client.queues.share_membership import Prepare
 from chronik._kafka.client.queues.share_pump import OnError, SharePump
 from chronik._kafka.sharing import DELAY_MS_MAX, Verdict, shortened
@@ -71,6 +71,11 @@ class ShareConsumer:
             self._holdings.prefetch = prefetch
         self._wakeup.set()
         self._maybe_offer()
+
+    def suspect_from(self, delivery: int) -> None:
+        """Take records one at a time only from this delivery on. For a group with many deliveries."""
+        with self._lock:
+            self._holdings.suspect_delivery = max(delivery, SUSPECT_DELIVERY)
 
     @property
     def taken_count(self) -> int:

@@ -56,6 +56,7 @@ class Holdings:
 
     def __init__(self) -> None:
         self.prefetch = 1
+        self.suspect_delivery = SUSPECT_DELIVERY
         self.topics: frozenset[str] = frozenset()
         self.due_at: dict[TopicIdPartition, float] = {}
         self._due: dict[TopicIdPartition, dict[Job, None]] = {}
@@ -158,7 +159,7 @@ class Holdings:
             job.verdict = Verdict.RELEASE
         if not job.verdict.keeps_lock:
             self._send(job, now_s)
-        elif job.delivery >= SUSPECT_DELIVERY:
+        elif job.delivery >= self.suspect_delivery:
             self._suspects.append(job)
         else:
             self._fresh.append(job)
