@@ -52,7 +52,7 @@ class Order:
 async def write_us(send: Callable[[Order], Awaitable[object]], total: int) -> float:
     async def call() -> None:
         for number in range(total // CALLERS):
-            await send(Order(number))
+            await send(Order(number, f"customer-{number % KEYS}"))
 
     await send(Order(0))
     started_s = time.process_time()

@@ -20,7 +20,7 @@ from chronik._topics.link import Destination, Link, link_to
 from chronik._topics.provisioning import GroupPlan
 from chronik._topics.reading import FROM_NOW, Records
 from chronik._topics.record import Headers, Key, header_bytes, key_bytes
-from chronik._topics.sending import awrite, write
+from chronik._topics.sending import loop_sender, write
 from chronik._topics.times import seconds_of, time_ms_of
 from chronik._topics.values import Values
 from chronik._values.moment import read_moment_ms
@@ -95,7 +95,7 @@ class Topic(Generic[T]):
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
-        await awrite(link.producer, self.name, [self._record(link, value, key, _headers(headers, delay, at))])
+        await loop_sender(link.producer).write_one(self.name, self._record(link, value, key, _headers(headers, delay, at)))
 
     def send_many(
         self,
@@ -131,7 +131,7 @@ class Topic(Generic[T]):
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
         for sent, records in self._portions(link, values, key, _headers(headers, delay, at)):
-            await awrite(link.producer, self.name, records, sent)
+            await loop_sender(link.producer).write(self.name, records, sent)
 
     def handler(
         self, *, group: str, concurrency: int = 10, ordered: bool = False, attempts: int = 10, backoff: float | timedelta = 1
