@@ -22,7 +22,7 @@ from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
 from tests.simulation.queues.mutants import ORDER_MUTANTS, QUEUE_MUTANTS
 from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
-from tests.simulation.remote.restore_mutants import RESTORE_MUTANTS
+from tests.simulation.remote.restore_mutants import REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
 from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.workloads import run_seed
@@ -41,6 +41,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "backup": BACKUP_MUTANTS,
     "history": HISTORY_MUTANTS,
     "restores": RESTORE_MUTANTS,
+    "replacements": REPLACEMENT_MUTANTS,
 }
 """By the workload that finds them, then by name. A name begins with its feature and a colon."""
 
