@@ -10,14 +10,20 @@ from broker.settings import broker_settings
 FOREVER = {"log.retention.ms": "-1"}
 
 
-def defined(configs, then=FOREVER, now=FOREVER, brokers=3):
+def defined(configs, then=FOREVER, now=FOREVER, brokers=3, name="orders"):
     saved = topic_image(TopicCreated("orders", b"t" * 16, (PartitionSpec((1, 2, 3)),), configs))
-    return define(saved, broker_settings(then), broker_settings(now), brokers)
+    return define(saved, name, broker_settings(then), broker_settings(now), brokers)
 
 
 def test_settings_stay_except_those_that_belong_to_the_original():
     configs = {"segment.ms": "5000", "leader.replication.throttled.replicas": "0:1", "chronik.retention.pause": "0-5"}
     assert defined(configs) == (3, {"segment.ms": "5000"}, [])
+
+
+def test_a_queue_names_its_group_only_under_its_own_name():
+    configs = {"share.group.id": "workers"}
+    assert defined(configs).configs == configs
+    assert defined(configs, name="orders-before").configs == {}
 
 
 def test_defaults_that_have_changed_become_settings_of_the_topic():

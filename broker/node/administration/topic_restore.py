@@ -91,7 +91,7 @@ class RestoreRequests:
         manifest, image = found
         saved = SavedTopic.of(manifest, image, image.topics[topic])
         groups, gaps = await self._groups(found, saved.topic, name)
-        definition = self._define(found, saved)
+        definition = self._define(found, saved, name)
         present = self._base.image().topics.get(name) if replace else None
         is_finalized_now = is_finalized(self._base.image(), RELEASE_0_5)
         remarks = [
@@ -174,11 +174,11 @@ class RestoreRequests:
         """Under another name it is a copy to look at, which no group reads."""
         return await read_backup(self._member(), partial(groups_of_topic, found, topic)) if name == topic.name else SavedGroups([], [])
 
-    def _define(self, found: Found, saved: SavedTopic) -> Definition:
+    def _define(self, found: Found, saved: SavedTopic, name: str) -> Definition:
         """A backup of 0.3.0 lacks the settings of its nodes. Most likely they were today's."""
         now = self._base.settings
         then = now if found.manifest.node_settings is None else saved_settings(found.manifest, found.image)
-        return define(saved.topic, then, now, len(self._base.image().brokers))
+        return define(saved.topic, name, then, now, len(self._base.image().brokers))
 
     async def _submit(self, operation: StartRestore) -> int:
         try:

@@ -13,7 +13,7 @@ from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.share_groups import TOPIC_GROUP
 from chronik._kafka.errors import KafkaError
 
-_LEFT_OUT = {*LOCAL_SETTINGS, RETENTION_PAUSE, TOPIC_GROUP}
+_LEFT_OUT = {*LOCAL_SETTINGS, RETENTION_PAUSE}
 """The throttles name brokers, and the end of the restore sets a new pause."""
 
 
@@ -25,13 +25,18 @@ class Definition(NamedTuple):
     remarks: list[str]
 
 
-def define(saved: TopicImage, defaults_then: Mapping[str, object], defaults_now: Mapping[str, object], brokers: int) -> Definition:
-    """The defaults are broker settings. One that has changed becomes a setting of the topic: today's might delete what the old one kept."""
+def define(saved: TopicImage, name: str, defaults_then: Mapping[str, object], defaults_now: Mapping[str, object], brokers: int) -> Definition:
+    """The defaults are broker settings. One that has changed becomes a setting of the topic: today's might delete what the old one kept.
+
+    Under another `name` it is a copy to look at, whose records are nobody's jobs.
+    """
     configs, remarks = _valid_settings(saved.configs)
+    if name != saved.name:
+        configs.pop(TOPIC_GROUP, None)
     former = _changed_defaults(saved.configs, defaults_then, defaults_now)
     if former:
         configs |= former
-        remarks.append("it keeps these former defaults as its own settings: " + ", ".join(f"{name}={text}" for name, text in former.items()))
+        remarks.append("it keeps these former defaults as its own settings: " + ", ".join(f"{key}={text}" for key, text in former.items()))
 
     replicas = min(len(one.replicas) for one in saved.partitions)
     if replicas > brokers:
