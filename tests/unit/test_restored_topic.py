@@ -1,11 +1,15 @@
-"""The replicas and settings of a restored topic."""
+"""The replicas, settings and readers of a restored topic."""
+
+import pytest
 
 from broker.backup.restore.topic.choosing import has_predecessor
+from broker.backup.restore.topic.exposure import is_exposed
 from broker.backup.restore.topic.settings import define
 from broker.metadata.builder import topic_image
 from broker.metadata.image import MetadataImage
 from broker.metadata.records import EpochsRetired, PartitionSpec, TopicCreated
 from broker.settings import broker_settings
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 
 FOREVER = {"log.retention.ms": "-1"}
 
@@ -52,3 +56,26 @@ def test_a_topic_that_was_created_again_has_a_predecessor():
     topic = topic_image(TopicCreated("orders", b"t" * 16, (PartitionSpec((1,)),)))
     retired = [{}, {"orders": EpochsRetired("orders", topic.topic_id, 5)}, {"orders": EpochsRetired("orders", b"e" * 16, 5)}]
     assert [has_predecessor(MetadataImage(retired_epochs=one), topic) for one in retired] == [False, False, True]
+
+
+@pytest.mark.parametrize(
+    ("rules", "open_without_acls", "expected"),
+    [
+        ([], True, False),
+        (["ALLOW LITERAL orders"], False, False),
+        (["ALLOW LITERAL orders"], True, True),
+        (["ALLOW PREFIXED orders"], True, False),
+        (["ALLOW PREFIXED orders-"], False, True),
+        (["ALLOW PREFIXED orders-"], True, False),
+        (["DENY LITERAL orders"], False, False),
+        (["ALLOW LITERAL *", "DENY LITERAL orders"], False, True),
+        (["ALLOW LITERAL *", "DENY PREFIXED orders"], False, False),
+        (["ALLOW LITERAL *", "DENY LITERAL orders", "DENY LITERAL orders-replaced"], False, False),
+    ],
+)
+def test_another_name_that_more_users_can_read_is_noticed(rules, open_without_acls, expected):
+    acls = {}
+    for permission, pattern, name in map(str.split, rules):
+        key = (Resource.TOPIC, Pattern[pattern], name)
+        acls[key] = (Acl(Resource.TOPIC, name, Pattern[pattern], "User:ann", "*", Operation.READ, Permission[permission]),)
+    assert is_exposed(acls, "orders", "orders-replaced", open_without_acls) is expected

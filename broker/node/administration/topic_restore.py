@@ -10,6 +10,7 @@ from typing import Any
 from broker.backup.archive import Archive, Damaged, moment
 from broker.backup.restore.cluster.adapting import saved_settings
 from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with, topic_in
+from broker.backup.restore.topic.exposure import is_exposed
 from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic
 from broker.backup.restore.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
@@ -29,6 +30,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.refused import Refused
 from broker.remote.bucket import Readable
+from broker.settings.broker import OPEN_WITHOUT_ACLS
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 Json = Mapping[str, Any]
@@ -97,6 +99,7 @@ class RestoreRequests:
         remarks = [
             *accept_gaps([*_older_partitions(saved, manifest.time_ms), *gaps], allow_stale),
             *_replacing_remarks(present, keep_as),
+            *self._exposure_remarks(topic, name if present is None else keep_as),
             *_group_remarks(groups, is_finalized_now),
             *definition.remarks,
         ]
@@ -157,6 +160,12 @@ class RestoreRequests:
                 raise Refused("topic_exists", f"task {task_id} is restoring {name} already", "wait for it, cancel it, or choose another name")
         advice = "choose another name (--as), or add --replace, which keeps the present topic under another name"
         raise Refused("topic_exists", f"topic {name} exists, and a restore overwrites nothing", advice)
+
+    def _exposure_remarks(self, topic: str, other: str) -> list[str]:
+        """It names no user, because anybody may read the messages of tasks."""
+        if not is_exposed(self._base.image().acls, topic, other, bool(self._base.settings[OPEN_WITHOUT_ACLS])):
+            return []
+        return [f"users who cannot read {topic} may be able to read {other}, unless you add ACLs for that name"]
 
     async def _find(self, topic: str, at_ms: int | None) -> Found:
         if at_ms is None:
