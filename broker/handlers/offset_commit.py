@@ -116,7 +116,8 @@ def _commit(machine: GroupsMachine, services: Services, request: Request, body: 
     def failed(error: KafkaError) -> None:
         reply(on_error(body, _CODES.get(error.code, error.code), error.message))
 
-    commit = CommitRequest(body.group_id, body.generation_id_or_member_epoch, body.member_id, body.group_instance_id, offsets, version)
+    generation_id = body.generation_id_or_member_epoch
+    commit = CommitRequest(body.group_id, generation_id, body.member_id, body.group_instance_id, offsets, version, client_id=request.client_id or "")
     machine.commit(commit, done, failed, request_bytes=request.kept_bytes)
 
 

@@ -24,6 +24,7 @@ from broker.coordinator.groups.membership import Membership
 from broker.coordinator.groups.offsets import UNSTABLE, CommitRequest, FetchedOffset, OffsetManager, TopicPartition
 from broker.coordinator.groups.rebalance import Action, GroupContext, Rebalancer, Step, SyncRequest
 from broker.coordinator.groups.records import StoredGroup, group_record
+from broker.coordinator.groups.removed import RemovedMembers
 from broker.coordinator.groups.state import GroupsState, size_of_group, size_of_member
 from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE
 from broker.coordinator.runtime.machine import Applied, Outcome, Write
@@ -94,6 +95,7 @@ class GroupsMachine:
         "_leadership",
         "_memory",
         "_passed_ms",
+        "_removed",
         "_responses",
         "_settings",
         "_shard",
@@ -129,6 +131,7 @@ class GroupsMachine:
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
         self._passed_ms = passed_ms or wall_time_ms
+        self._removed = RemovedMembers()
         self._responses = PacedCalls(clock)
         self._warn_at_ms = 0
         self._shard: Shard | None = None
@@ -326,7 +329,9 @@ class GroupsMachine:
             if group is not None and group.state is GroupState.COMPLETING and group.leader == request.member_id:
                 before, after = size_of_group(self._stored(request.group_id)), size_of_group(group.to_store(request.assignments, 0))
                 self._check_room(request.group_id, before, after, USUAL_MEMBER_BYTES * len(group.members))
-            return self.rebalancer.sync(request, partial(self._responses.send, done))
+            step = self.rebalancer.sync(request, partial(self._responses.send, done))
+            self._removed.on_sync(request.group_id)
+            return step
 
         self._submit(request.group_id, action, failed, request_bytes=request_bytes)
 
@@ -381,12 +386,14 @@ class GroupsMachine:
             self.managed.run(type(managed), group_id, lambda group: group.remove_all(), done, failed)
         else:
             members = classic.members.values() if classic is not None else ()
+            self._removed.add(group_id, members, self._clock.now_ms())
             self.leave(group_id, [(one.member_id, one.instance_id) for one in members], done, failed)
 
     def commit(self, request: CommitRequest, done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed, request_bytes: int = 0) -> None:
         """Commit offsets. Counts as a heartbeat of the member."""
 
         def run() -> Outcome[dict[TopicPartition, ErrorCode]]:
+            self._removed.check_commit(request, self._clock.now_ms())
             outcome = self.offsets.commit(request, self._wall_time_ms())
             if request.member_id and not request.transactional:
                 self.rebalancer.on_commit(request.group_id, request.member_id)

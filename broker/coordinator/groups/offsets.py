@@ -33,7 +33,7 @@ TopicPartition = tuple[str, int]
 
 class CommitRequest(NamedTuple):
     """`offsets`: (topic, partition) -> value to store. `version` (of OffsetCommit) selects error codes. `producer`: the offsets belong to its
-    transaction. `by_restore`: they are stored although the group has members."""
+    transaction. `by_restore`: they are stored although the group has members. `client_id`: of an OffsetCommit."""
 
     group_id: str
     generation_id: int
@@ -43,6 +43,7 @@ class CommitRequest(NamedTuple):
     version: int = FIRST_VERSION_GROUP_ID_NOT_FOUND
     producer: tuple[int, int] = NO_PRODUCER
     by_restore: bool = False
+    client_id: str | None = None
 
     @property
     def transactional(self) -> bool:

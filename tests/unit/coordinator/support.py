@@ -266,7 +266,7 @@ class Groups(Replicas):
         request = CommitRequest(
             group, generation, member, more.get("instance"), {where: value}, more.get("version", 9), more.get("producer", (-1, -1))
         )
-        self.machine.commit(request, answer, answer.fail)
+        self.machine.commit(request._replace(client_id=more.get("client")), answer, answer.fail)
         return answer
 
     def fetch(self, group: str = "g", partition: int = 0, stable: bool = False, topic_id: bytes = TOPIC_ID) -> FetchedOffset:

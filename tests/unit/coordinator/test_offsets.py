@@ -52,6 +52,21 @@ class TestCommit:
         assert groups.commit_offset(2, generation=1, member=leader.member_id) is ErrorCode.NONE
         assert groups.fetch().offset == 2
 
+    @pytest.mark.parametrize("joins_again", [True, False])
+    def test_consumer_that_a_restore_has_removed_cannot_commit_as_a_non_member(self, groups: Groups, joins_again: bool) -> None:
+        groups.stable_group(1)
+        client = groups.machine.describe("g").members[0].client_id
+        removed: Answer[object] = Answer()
+        groups.machine.remove_members("g", removed, removed.fail)
+        groups.advance(10_000)
+        assert groups.commit_offset(900, client=client) is ErrorCode.UNKNOWN_MEMBER_ID
+        assert groups.commit_offset(5, client="an administrator") is ErrorCode.NONE
+        if joins_again:
+            groups.leave(groups.stable_group(1)[0].member_id)
+        else:
+            groups.advance(60_000)
+        assert groups.commit_offset(6, client=client) is ErrorCode.NONE
+
     @pytest.mark.parametrize(("version", "code"), [(8, ErrorCode.ILLEGAL_GENERATION), (9, ErrorCode.GROUP_ID_NOT_FOUND)])
     def test_commit_with_generation_to_unknown_group_is_refused(self, groups: Groups, version: int, code: ErrorCode) -> None:
         assert groups.commit_offset(1, generation=3, member="x", version=version) is code
