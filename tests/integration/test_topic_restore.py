@@ -300,7 +300,7 @@ def work_off(cluster, topic, count, released=()):
     return sorted(values)
 
 
-def test_groups_and_queues_go_on_where_they_were_after_a_deletion_or_a_wrong_reset(cluster):
+def test_groups_and_queues_go_on_where_they_were_after_a_deletion_or_a_wrong_reset(cluster, directory):
     create(cluster, "jobs", {}, 2)
     ctl(cluster, "config set group workers share.auto.offset.reset=earliest")
     producer = producer_of(cluster)
@@ -328,6 +328,7 @@ def test_groups_and_queues_go_on_where_they_were_after_a_deletion_or_a_wrong_res
     assert committed(cluster, "billing", "jobs", 2) == [5, 2]
     restore(cluster, f"--group billing --at {at_ms} --yes")
     assert committed(cluster, "billing", "jobs", 2) == [4, 1]
+    assert '"group":"billing"' in (directory / "audit.log").read_text()
 
     ctl(cluster, "topic delete jobs --yes")
     create(cluster, "jobs", {})

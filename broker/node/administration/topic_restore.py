@@ -104,7 +104,7 @@ class RestoreRequests:
             *definition.remarks,
         ]
         if at_ms is None and has_predecessor(image, saved.topic):
-            remarks.append(f"an earlier topic {topic} was deleted, and this is the one created since; for the earlier one, add --at with a time")
+            remarks.append(f"an earlier topic {topic} was deleted or replaced, and this is its successor; for the earlier one, add --at with a time")
         answer = {
             "topic": topic,
             "name": name,
