@@ -376,6 +376,7 @@ def test_a_replacement_keeps_the_present_topic_and_takes_running_clients_along(c
         wait_until("the last record", lambda: have_seen(b"meanwhile") and all(values[-1] == b"meanwhile" for values in seen.values()))
         assert task_of(cluster.nodes[1], task_id)["state"] == "done"
 
+    assert f"task {task_id} has done this restore already" in restore(cluster, f"sales --at {at_ms} --replace --dry-run")
     transactional.commit_transaction(60)
     assert [values[-4:] for values in seen.values()] == [[*good[7:], b"meanwhile"]] * 2
     assert [record[3] for record in read(cluster, "sales")] == [*good, b"meanwhile"]

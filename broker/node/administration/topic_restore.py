@@ -14,13 +14,14 @@ from broker.backup.restore.topic.exposure import is_exposed
 from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic
 from broker.backup.restore.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
-from broker.metadata.image import TopicImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, is_finalized, not_finalized_text
 from broker.metadata.operations.renaming import check_replaceable
 from broker.metadata.operations.restores import FEATURE, REPLACING, StartRestore
 from broker.metadata.operations.topics import NewTopic
 from broker.metadata.records import Restoration
 from broker.metadata.restores import running_restores
+from broker.metadata.tasks import DONE
 from broker.metadata.topic_names import check_topic_name
 from broker.node.administration.backup_reading import accept_gaps, read_backup
 from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
@@ -96,9 +97,11 @@ class RestoreRequests:
         definition = self._define(found, saved, name)
         present = self._base.image().topics.get(name) if replace else None
         is_finalized_now = is_finalized(self._base.image(), RELEASE_0_5)
+        what = f"restore {topic}{'' if name == topic else f' as {name}'} from the backup of {moment(manifest.time_ms)}"
         remarks = [
             *accept_gaps([*_older_partitions(saved, manifest.time_ms), *gaps], allow_stale),
             *_replacing_remarks(present, keep_as),
+            *(_repetition_remarks(self._base.image(), what, keep_as) if present is not None else ()),
             *self._exposure_remarks(topic, name if present is None else keep_as),
             *_group_remarks(groups, is_finalized_now),
             *definition.remarks,
@@ -122,7 +125,6 @@ class RestoreRequests:
         new = NewTopic(name, len(saved.topic.partitions), definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
         positions = is_finalized_now and (bool(groups) or replace)
         restoration = Restoration(new.topic_id, saved.topic.topic_id, manifest.number, manifest.time_ms, saved.offsets, "; ".join(remarks), positions)
-        what = f"restore {topic}{'' if name == topic else f' as {name}'} from the backup of {moment(manifest.time_ms)}"
         operation = StartRestore(new, restoration, what, self._base.wall_time_ms(), bytes_per_second, keep_as if present is not None else "")
         return {"task": str(await self._submit(operation)), **answer}
 
@@ -225,6 +227,12 @@ def _replacing_remarks(present: TopicImage | None, keep_as: str) -> list[str]:
     if present.name == SCHEMAS_TOPIC:
         remarks.append("the ids of schemas that were registered since are given out again, which --subject avoids")
     return remarks
+
+
+def _repetition_remarks(image: MetadataImage, what: str, keep_as: str) -> list[str]:
+    """A restore outlasts its command, so an operator who repeats the command may not know that it has ended."""
+    same = [one.task_id for one in image.tasks.values() if one.what == what and one.state == DONE]
+    return [f"task {max(same)} has done this restore already, and the records written since then are in {keep_as}"] if same else []
 
 
 def _group_remarks(groups: Sequence[SavedGroup], have_positions: bool) -> list[str]:
