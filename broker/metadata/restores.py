@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from broker.metadata.image import MetadataImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.records import Restoration
 from broker.settings.definition import LONG_MAX
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -22,6 +22,11 @@ AT_A_TIME_MAX = 16
 def running_restores(image: MetadataImage) -> dict[int, Restoration]:
     """By task id."""
     return {task.task_id: task.restoration for task in image.tasks.values() if task.restoration is not None}
+
+
+def is_whole(image: MetadataImage, topic: TopicImage) -> bool:
+    """Whether the restore of this topic has begun to set the positions of groups, and so can no longer be given up."""
+    return any(one.whole and one.topic_id == topic.topic_id for one in running_restores(image).values())
 
 
 def backups_in_use(image: MetadataImage) -> set[int]:

@@ -34,6 +34,7 @@ from broker.io.steps import LOOK, PacedCalls, Steps, run_steps
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import text_bytes
 from broker.metadata.image import MetadataImage
+from broker.metadata.restores import is_whole
 from chronik._base.errors import InvariantError, check
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
@@ -409,17 +410,22 @@ class GroupsMachine:
     def fetch(self, group_id: str, wanted: Sequence[tuple[str, bytes, Sequence[int]]], require_stable: bool) -> list[list[FetchedOffset]]:
         """Return applied offsets; see `after_commits`. Raises KafkaError if this coordinator may not respond.
 
-        Those of a topic that is being restored are not stable. A client that does not mind gets those of the topic that it replaces: they are
-        right if the restore is given up, and otherwise the client is removed from its group.
+        While a restore can be given up, a client gets those of the topic that it replaces. They are right in that case, and otherwise the client is
+        removed from its group. A client without a group cannot be removed, so for it they are unstable until the restore has set them. For a member
+        they must not be: librdkafka starts at auto.offset.reset if its assignment changes while it retries.
         """
         self._check_serving()
-        topics = self._image().topics
-        awaited = {name for name, _, _ in wanted if name in topics and topics[name].awaited}
-        of_any_id = [(name, b"" if name in awaited else topic_id, partitions) for name, topic_id, partitions in wanted]
-        found = self.offsets.fetch(group_id, of_any_id, require_stable)
-        if awaited and require_stable:
-            return [[UNSTABLE] * len(offsets) if name in awaited else offsets for (name, _, _), offsets in zip(wanted, found, strict=True)]
-        return found
+        image = self._image()
+        awaited = {name for name, _, _ in wanted if name in image.topics and image.topics[name].awaited}
+        if not awaited:
+            return self.offsets.fetch(group_id, wanted, require_stable)
+        group = self.find(group_id)
+        if require_stable and (group is None or not group.member_count()):
+            found = zip(wanted, self.offsets.fetch(group_id, wanted, require_stable), strict=True)
+            return [[UNSTABLE if name in awaited and one.offset < 0 else one for one in offsets] for (name, _, _), offsets in found]
+        undecided = {name for name in awaited if not is_whole(image, image.topics[name])}
+        of_any_id = [(name, b"" if name in undecided else topic_id, partitions) for name, topic_id, partitions in wanted]
+        return self.offsets.fetch(group_id, of_any_id, require_stable)
 
     def fetchable(self, group_id: str) -> dict[str, list[int]]:
         """Return the partitions with committed offsets, by topic. Raises KafkaError if this coordinator may not respond."""

@@ -16,6 +16,7 @@ from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.restores import is_whole
 from broker.partition.partition import Partition
 from broker.partition.runs import RunTable
 from broker.shares.calls import Call, Peers, called_back
@@ -147,8 +148,8 @@ class GroupPositions:
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         found = [(machine, self._present(machine, name)) for machine in filter(None, machines) for name in self._matching(machine, search)]
         topic = self._image().topics.get(search.topic)
-        if search.removes_members and (topic is None or not topic.restoring):
-            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{search.topic} is not being restored.")
+        if search.removes_members and (topic is None or not is_whole(self._image(), topic)):  # or they would fetch the former offsets again
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No restore is setting the positions of {search.topic}.")
         for machine, group in found:
             if search.removes_members and group.members:
                 await _answer(partial(machine.remove_members, group.name))
