@@ -34,6 +34,7 @@ class Shop:
         ctl(cluster, "user create admin", stdin=PASSWORD)
         self.ctl("config set broker all super.users=User:admin allow.everyone.if.no.acl.found=true authorizer.class.name=StandardAuthorizer")
         self.ctl("acl add ANONYMOUS --topic orders --operation all")
+        self.ctl("acl add ANONYMOUS --topic orders-replaced --operation all")  # or the preview warns that everybody may read it
         self.ctl("acl add auditor --topic orders --operation read")
         self.ctl(f"schema register orders-value {folder / 'order.avsc'}")
         self.works()
