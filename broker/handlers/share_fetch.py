@@ -204,9 +204,7 @@ class _PendingFetch:
             topics.setdefault(topic_id, []).append(self._result(partition_id, index))
         responses = [ShareFetchableTopicResponse(topic_id=topic_id, partitions=partitions) for topic_id, partitions in topics.items()]
         endpoints = [NodeEndpoint(**one._asdict()) for one in share.endpoints()]
-        response = ShareFetchResponse(acquisition_lock_timeout_ms=share.lock_ms, responses=responses, node_endpoints=endpoints)
-        response.keeps_order = share.session.prefetches and share.shares.context.settings(share.session.group).keeps_order
-        self._reply(response)
+        self._reply(ShareFetchResponse(acquisition_lock_timeout_ms=share.lock_ms, responses=responses, node_endpoints=endpoints))
 
     def _result(self, partition_id: GroupId, index: int) -> PartitionData:
         result = PartitionData(partition_index=index, records=b"")
@@ -216,6 +214,7 @@ class _PendingFetch:
         result.current_leader = LeaderIdAndEpoch(leader_id=leader_id, leader_epoch=leader_epoch)
         if (delivery := self._deliveries.get(partition_id)) is not None:
             result.records = delivery.records()
+            result.is_urgent = delivery.is_urgent and self._demand.prefetches
             result.acquired_records = [
                 AcquiredRecords(first_offset=first, last_offset=stop - 1, delivery_count=count) for first, stop, count in delivery.acquired
             ]

@@ -27,7 +27,8 @@ class OpenBatch:
         self._records = memoryview(records)
         self._positions = array("I", record_positions(records, count))
         self.offsets: Sequence[int] = range(first, first + span)
-        if count != span:
+        self._has_gaps = count != span
+        if self._has_gaps:
             deltas = [_offset_delta(records, position) for position in self._positions[:-1]]
             if deltas != sorted(set(deltas)) or deltas[-1] >= span:
                 raise ValueError("the offsets of the records do not match their batch")
@@ -36,15 +37,20 @@ class OpenBatch:
 
     def next_offset(self, offset: int) -> int:
         """The first offset from `offset` on that has a record, or else the end of the batch."""
+        if not self._has_gaps and offset in self.offsets:
+            return offset
         place = bisect_left(self.offsets, offset)
         return self.offsets[place] if place < len(self.offsets) else int(self._header[0] + self._header[6] + 1)
 
     def take(self, first: int, count: int, bytes_max: int) -> tuple[memoryview, int]:
         """The record at `first` and those that follow without a gap, up to `count` and `bytes_max`. Also returns their number."""
         offsets, positions = self.offsets, self._positions
-        place = bisect_left(offsets, first)
-        fitting = bisect_right(positions, positions[place] + bytes_max) - 1 - place
-        count = bisect_right(range(max(min(count, fitting), 1)), first, key=lambda step: offsets[place + step] - step)
+        place = bisect_left(offsets, first) if self._has_gaps else first - offsets[0]
+        if count > 1:
+            fitting = bisect_right(positions, positions[place] + bytes_max) - 1 - place
+            count = max(min(count, fitting), 1)
+        if self._has_gaps:
+            count = bisect_right(range(count), first, key=lambda step: offsets[place + step] - step)
         return self._records[positions[place] : positions[place + count]], count
 
     def keys(self, first: int, stop: int) -> list[bytes | None]:

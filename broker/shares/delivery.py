@@ -40,12 +40,16 @@ class Acquired(NamedTuple):
 
 
 class Delivery:
-    """Records are added in the order of their offsets. `stop`: the offset after the last. `_pieces`: `_count` records from the batch `_source`."""
+    """Records are added in the order of their offsets. `stop`: the offset after the last. `_pieces`: `_count` records from the batch `_source`.
 
-    __slots__ = ("_batches", "_count", "_pieces", "_source", "acquired", "stop")
+    `is_urgent`: other records wait for the acknowledgements of these.
+    """
+
+    __slots__ = ("_batches", "_count", "_pieces", "_source", "acquired", "is_urgent", "stop")
 
     def __init__(self) -> None:
         self.acquired: list[Acquired] = []
+        self.is_urgent = False
         self.stop = self._count = 0
         self._batches: list[Buffer] = []
         self._pieces: list[memoryview] = []

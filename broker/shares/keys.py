@@ -29,12 +29,12 @@ class KeyReader:
         self._context = context
         self._loader = loader
 
-    def read(self, first: int, stop: int) -> Found:
-        """Return the keys of the first records from `first` to before `stop`. If there are none yet, this was a step towards them."""
+    def read(self, first: int, stop: int, count: int = KEYS_PER_STEP) -> Found:
+        """Return up to `count` keys of the records from `first` to before `stop`. If there are none yet, this was a step towards them."""
         loader = self._loader
         window = loader.find(first)
         if window is not None:
-            return self._from_window(window, first, min(stop, window.stop, first + KEYS_PER_STEP))
+            return self._from_window(window, first, min(stop, window.stop, first + count, first + KEYS_PER_STEP))
         if loader.busy or loader.error:
             return Found([], 0)
         loader.read_old(Run(first, stop))

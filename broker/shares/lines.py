@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 RECORD_BYTES, KEY_BYTES = 8, 300
 """Memory for a record in a line, and for a key that is held."""
+HOT_RECORDS = 16
+"""A key is hot when its line is so long."""
 
 
 class Longest(NamedTuple):
@@ -65,7 +67,8 @@ class _Line:
 
 
 class Lines:
-    """`waiting`: the records in all lines. `freed`: keys whose line may move on. `_held`: the key of each record that holds one.
+    """`waiting`: the records in all lines. `freed`: keys whose line may move on. `has_passed_hot_key`: since it was last cleared.
+    `_held`: the key of each record that holds one.
 
     Invariants: `_holders` counts the holders of each key, and has 0 only for a key in `freed`. Each key with a line is in it. No line is empty.
     """
@@ -73,6 +76,7 @@ class Lines:
     def __init__(self) -> None:
         self.waiting = 0
         self.freed: list[bytes] = []
+        self.has_passed_hot_key = False
         self._held: dict[int, bytes] = {}
         self._holders: dict[bytes, int] = {}
         self._intruders: set[int] = set()
@@ -103,8 +107,8 @@ class Lines:
             elif offset not in held:
                 self._line_up(offset, key)
             elif offset in self._intruders:
+                self._line_up(offset, key)  # first, or the key would be forgotten
                 self._let_go(offset)
-                self._line_up(offset, key)
             else:
                 going.append(offset)
         return going
@@ -161,6 +165,8 @@ class Lines:
                 del self._holders[key]
                 continue
             offset = line.first
+            if len(line) >= HOT_RECORDS:
+                self.has_passed_hot_key = True
             self._leave(key, offset, offset + 1)
             self._holders[key] = 1
             self._held[offset] = key

@@ -23,6 +23,9 @@ WAITING_MAX = 2_000_000
 """The scan of a queue stops when so many records wait for their keys."""
 NODE_BYTES, FREE_BYTES = 128 << 20, 1 << 20
 """When the lines of a node take the first amount, the queues stop whose own take the second."""
+SCAN_RECORDS_MIN = 32
+SCAN_SHARE = 32
+"""A step of the scan takes at least this part of the records that already wait."""
 REPORT_EVERY_MS = 2_000
 
 Write = Callable[[Callable[[ErrorCode], None] | None], None]
@@ -77,6 +80,13 @@ class KeyOrder:
         """Whether a fetch may find a record that was not ready at its last look."""
         return bool(self.lines.freed) or self._ledger.waiting.earliest_ms <= wall_ms
 
+    def take_urgency(self) -> bool:
+        """Whether the acknowledgements of the records that were just locked limit the rate: a key is hot, or no other key is left."""
+        can_scan = self._scanned < self._partition.last_stable_offset and not self.is_full
+        is_urgent = self.lines.has_passed_hot_key or not (self._ledger.ready_count or can_scan)
+        self.lines.has_passed_hot_key = False
+        return is_urgent
+
     def _count(self) -> None:
         size = self.lines.size_bytes
         self._context.lines_bytes += size - self._counted_bytes
@@ -110,21 +120,21 @@ class KeyOrder:
 
     # Steps of a fetch
 
-    def step(self, wall_ms: int, has_records: bool) -> int | None:
+    def step(self, wall_ms: int, wanted: int, has_records: bool) -> int | None:
         """A step towards ready records. Returns its cost, 0 if the fetch has to wait, or None if the queue may hand out or admit records.
 
-        `has_records`: the response has some. Its offsets must ascend, so from then on only the scan adds more.
+        `wanted`: records that the response has room for. `has_records`: it has some. Its offsets must ascend, so only the scan adds more.
         """
         ledger = self._ledger
         if has_records and ledger.ready_count:
             return None
         if not self._has_begun:
             return 0
-        cost = self._step(wall_ms, has_records)
+        cost = self._step(wall_ms, wanted, has_records)
         self._count()
         return cost
 
-    def _step(self, wall_ms: int, has_records: bool) -> int | None:
+    def _step(self, wall_ms: int, wanted: int, has_records: bool) -> int | None:
         ledger = self._ledger
         if self._intruders:
             return self._read_intruders()
@@ -135,7 +145,7 @@ class KeyOrder:
             return self._sort_due(ledger.waiting.earliest()) if ledger.ready_count < RUNS_PER_STEP else None
         if self.lines.freed and not has_records:
             return self._pass_turns()
-        return None if ledger.ready_count else self._scan()
+        return None if ledger.ready_count else self._scan(wanted)
 
     def _read_intruders(self) -> int:
         intruders = self._intruders
@@ -183,7 +193,8 @@ class KeyOrder:
             place = following
         return 1
 
-    def _scan(self) -> int | None:
+    def _scan(self, wanted: int) -> int | None:
+        """A ready record holds its key, so a scan beyond the demand makes more records wait. Only long lines call for long steps."""
         ledger = self._ledger
         first = ledger.waiting.first_in_turn(max(self._scanned, self._partition.log_start_offset))
         if first == NEVER:
@@ -192,8 +203,9 @@ class KeyOrder:
         if self.is_full:
             self._report_limit()
             return 0
-        runs = [run for run in ledger.waiting.between(first, first + KEYS_PER_STEP) if run.takes_turn]
-        keys, cost = self._keys.read(first, runs[-1].stop)
+        count = max(wanted, SCAN_RECORDS_MIN, self.lines.waiting // SCAN_SHARE)
+        runs = [run for run in ledger.waiting.between(first, first + min(count, KEYS_PER_STEP)) if run.takes_turn]
+        keys, cost = self._keys.read(first, runs[-1].stop, count)
         self._scanned = first + len(keys)
         for run in runs:
             start = max(run.first, first)

@@ -213,6 +213,8 @@ class Queue:
             if effort >= RUNS_PER_TURN:
                 context.clock.call_soon(self._owner.waiters.wake)
                 break
+        if self._order is not None and delivery.acquired:
+            delivery.is_urgent = self._order.take_urgency()
         if effort:
             self._used_ms = context.clock.now_ms()
         self._arm()
@@ -231,7 +233,7 @@ class Queue:
             self._blocked = True
             return 0
         order = self._order
-        if order is not None and (cost := order.step(self._looked_ms, bool(delivery.acquired))) is not None:
+        if order is not None and (cost := order.step(self._looked_ms, demand.records, bool(delivery.acquired))) is not None:
             return cost
         run = ledger.next_ready()
         if run is None and order is None and ledger.waiting.parked:

@@ -29,7 +29,7 @@ def test_confluent_kafka_keeps_the_order_while_nodes_and_members_are_killed(tmp_
 
 def test_our_client_does_not_hold_back_the_acknowledgements_of_a_hot_key(kafka, monkeypatch):
     monkeypatch.setattr(share_holdings, "GATHER_S", 3600)
-    monkeypatch.setattr(share_holdings, "ORDERED_GATHER_S", 3600)
+    monkeypatch.setattr(share_holdings, "URGENT_GATHER_S", 3600)
     monkeypatch.setattr("chronik._kafka.client.queues.share_pump.RENEW_S", 3600)  # a renewal would take the acknowledgements along
     kafka.create_topic("jobs")
     kafka.configure_group("jobs", ORDERED)

@@ -14,7 +14,7 @@ from chronik._kafka.client.connection.client import Client, parse_servers
 from cli.ctl.app import app
 from tests.integration.commands import administer
 from tests.integration.nodes import FEW_COORDINATORS, in_sync
-from tests.integration.older import older_version
+from tests.integration.older import LAST_RELEASE, older_version
 from tests.integration.support import make_topic, producer_of
 from tests.processes import ProcessCluster, wait_until
 
@@ -97,3 +97,27 @@ def test_a_queue_continues_through_a_rolling_upgrade(tmp_path):
         assert f"sent {len(laps)} dead letters" in run("group resend g").stdout
         assert work() == [f"bad {number}" for number in laps]
         assert cluster.surprises() == []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_the_order_of_keys_is_refused_while_a_node_runs_the_last_release(tmp_path):
+    released = older_version(tmp_path / "older", LAST_RELEASE)
+    cluster = ProcessCluster(tmp_path, environment=FEW_COORDINATORS)
+    for node in cluster.nodes.values():
+        node.program = released
+
+    def switch_on():
+        return administer(cluster, "config", "set", "group", "g", "share.key.order.enable=true")
+
+    with cluster:
+        for node in cluster.nodes.values():
+            assert node.terminate(60) == 0
+            node.program = chronik.program()
+            node.start()
+            cluster.wait_ready()
+            refusal = switch_on()
+            assert refusal.returncode and "share.key.order.enable" in refusal.stderr
+        assert "upgrade finalize" in refusal.stderr
+        wait_until("the upgrade to be finalized", lambda: administer(cluster, "upgrade", "finalize", "--yes").returncode == 0)
+        assert switch_on().returncode == 0

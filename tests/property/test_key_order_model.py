@@ -23,12 +23,16 @@ VERDICTS = (*[Verdict.ACCEPT] * 5, Verdict.RELEASE, Verdict.RELEASE, Verdict.REJ
 
 @dataclass
 class Job:
-    """`is_delayed`: its producer has delayed it, so it may be overtaken. `due_ms`: an upper bound."""
+    """`is_delayed`: its producer has delayed it, so it may be overtaken. `due_ms`: an upper bound.
+
+    `is_deleted`: only its holder still has it, so the leader may not know its key.
+    """
 
     key: str
     is_delayed: bool
     due_ms: int
     holder: Worker | None = None
+    is_deleted: bool = False
 
 
 class Model:
@@ -52,7 +56,7 @@ class Model:
         got = get(worker, max_records=self.random.choice((1, 4, 100)), max_wait_ms=2500)
         for offset in got:
             job = self.jobs[offset]
-            same = {other: one for other, one in self.jobs.items() if one.key == job.key != "-" and self.is_on}
+            same = {other: one for other, one in self.jobs.items() if one.key == job.key != "-" and self.is_on and not one.is_deleted}
             assert job.holder is None and not any(one.holder for one in same.values()), f"the key of {offset} is in use"
             assert not [other for other, one in same.items() if other < offset and not one.is_delayed], f"{offset} has overtaken"
             job.holder = worker
@@ -89,6 +93,8 @@ class Model:
         start = min(min(self.jobs, default=0) + 5, self.bench.partition().high_watermark)
         delete_below(self.bench, start)
         self.jobs = {offset: job for offset, job in self.jobs.items() if offset >= start or job.holder is not None}
+        for offset in [offset for offset in self.jobs if offset < start]:
+            self.jobs[offset].is_deleted = True
 
     def check(self):
         jobs = self.bench.jobs()
@@ -96,7 +102,8 @@ class Model:
         assert min(jobs.due, jobs.delayed, jobs.behind_key) >= 0
 
 
-@pytest.mark.parametrize("seed", range(examples(3)))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(examples(20)))
 def test_no_record_overtakes_and_no_key_is_stuck(seed, monkeypatch):
     monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
     for module in ("keys", "order"):

@@ -147,11 +147,11 @@ def _notes(request: StructSchema, response: StructSchema) -> Roots:
     return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note), response
 
 
-def _notes_and_order(request: StructSchema, response: StructSchema) -> Roots:
-    return _notes(request, _after(response, "node_endpoints", _own(_field("keeps_order", "bool"))))
+def _notes_and_urgency(request: StructSchema, response: StructSchema) -> Roots:
+    return _notes(request, _after(response, "responses.partitions.acquired_records", _own(_field("is_urgent", "bool"))))
 
 
-_OWN_FIELDS = {"DescribeShareGroupOffsetsRequest": _due_records, "ShareAcknowledgeRequest": _notes, "ShareFetchRequest": _notes_and_order}
+_OWN_FIELDS = {"DescribeShareGroupOffsetsRequest": _due_records, "ShareAcknowledgeRequest": _notes, "ShareFetchRequest": _notes_and_urgency}
 
 
 def with_own_fields(pair: Pair) -> Pair:

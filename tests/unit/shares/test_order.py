@@ -8,6 +8,7 @@ from broker.shares.context import KEY_LIMIT
 from broker.shares.cutting import OpenBatch
 from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs
+from broker.shares.lines import HOT_RECORDS
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.batch import HEADER_BYTES
@@ -217,6 +218,16 @@ def test_switching_on_waits_for_all_records_in_flight_and_orders_those_that_fail
     assert get(member, (1, ACCEPT)) == [3]
 
 
+def test_the_only_record_of_a_key_comes_again_when_it_fails_after_the_switch():
+    bench = Bench()
+    send(bench, "a")
+    member = bench.join()
+    assert get(member) == [0]
+    bench.configure(ON)
+    assert get(member) == []
+    assert get(member, (0, RELEASE)) == [0]
+
+
 def test_switching_on_waits_for_earlier_acknowledgements(monkeypatch):
     bench = Bench()
     send(bench, "aa")
@@ -325,7 +336,19 @@ def test_a_busy_node_waits_for_the_keys_and_an_unreadable_batch_is_reported(erro
     assert bench.process.node.base.troubles.counts().get("queue_keys_unreadable", 0) == len(first)
 
 
-def test_only_our_own_client_hears_of_the_order():
+@pytest.mark.parametrize(("line", "is_hot"), [(1, False), (HOT_RECORDS, True)])
+def test_records_are_urgent_when_a_key_is_hot_or_no_other_is_left(line, is_hot):
+    def is_urgent(member, *verdicts):
+        assert get(member, *verdicts, max_records=1)
+        return member.parts[0].is_urgent
+
     bench = Bench(ON)
-    members = bench.join(), Worker(bench, "w")
-    assert [bench.call(member.request(), member.wire).keeps_order for member in members] == [False, True]
+    bench.beat("w")
+    send(bench, "a" + "a" * line + "bc")
+    worker = Worker(bench, "w")
+    assert not is_urgent(worker)
+    assert is_urgent(worker, (0, ACCEPT)) == is_hot
+    assert not is_urgent(worker)
+    assert is_urgent(worker)
+    assert not worker.say(1, RELEASE)
+    assert not is_urgent(bench.join()), "other clients get no field of Chronik's own"

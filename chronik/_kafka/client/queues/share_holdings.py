@@ -13,8 +13,8 @@ from chronik._kafka.sharing import NO_DELAY, Verdict
 
 GATHER_S = 0.025
 """An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
-ORDERED_GATHER_S = 0.002
-"""The same in a group that keeps the order of keys, where the next record of a key waits for the acknowledgement."""
+URGENT_GATHER_S = 0.002
+"""The same for urgent jobs. The first after their arrival never waits, so that only commits limit the rate of one key."""
 SURPLUS_S = 2.0
 """A record that the owner has not taken after this time goes back, for other members."""
 SUSPECT_DELIVERY = 4
@@ -34,6 +34,7 @@ class Job:
     """A delivered record. `verdict`: what the leader hears next, with `reason`, `delay_ms` and `is_postponed`.
 
     `is_doubtful`: it was in a refused request, and is now sent alone. `is_repeated`: its final verdict may have arrived before.
+    `is_urgent`: its group keeps the order of keys, and the leader needs its verdict to go on.
     """
 
     source: TopicIdPartition
@@ -43,6 +44,7 @@ class Job:
     verdict: Verdict = Verdict.RENEW
     is_doubtful: bool = False
     is_repeated: bool = False
+    is_urgent: bool = False
     reason: str = ""
     delay_ms: int = NO_DELAY
     is_postponed: bool = False
@@ -66,8 +68,8 @@ class Holdings:
         self._taken: set[Job] = set()
         self._last_suspect: Job | None = None
         self._is_owner_away = False
-        self._gather_s = GATHER_S
         self._gathers_until_s = 0.0
+        self._urgent_gathers_until_s = 0.0
 
     # The owner
 
@@ -96,11 +98,12 @@ class Holdings:
 
     def settle(self, job: Job, verdict: Verdict, now_s: float) -> bool:
         """Returns whether a request is due earlier than before."""
-        was_due = job.source in self.due_at
+        at_s = max(now_s, self._urgent_gathers_until_s if job.is_urgent else self._gathers_until_s)
+        was_due = self.due_at.get(job.source, inf) <= at_s
         was_half_empty = self.is_half_empty
         self._taken.discard(job)
         job.verdict = verdict
-        self._send(job, max(now_s, self._gathers_until_s))
+        self._send(job, at_s)
         return not was_due or (self.is_half_empty and not was_half_empty)
 
     @property
@@ -139,12 +142,6 @@ class Holdings:
     def is_due(self, job: Job) -> bool:
         return job in self._due.get(job.source, ())
 
-    def pace(self, keeps_order: bool) -> None:
-        """Records have arrived. With an order, the next acknowledgement goes at once, so that only commits limit the rate of one key."""
-        self._gather_s = ORDERED_GATHER_S if keeps_order else GATHER_S
-        if keeps_order:
-            self._gathers_until_s = 0.0
-
     def add(self, job: Job, now_s: float) -> None:
         """A record has arrived. If it is here already, its lock was lost and has come back."""
         key = job.source, job.record.offset
@@ -155,6 +152,8 @@ class Holdings:
         if known is not None:
             self.forget(known)
         self._locked[key] = job
+        if job.is_urgent:
+            self._urgent_gathers_until_s = 0.0
         if job.verdict.keeps_lock and job.source.topic not in self.topics:
             job.verdict = Verdict.RELEASE
         if not job.verdict.keeps_lock:
@@ -168,7 +167,8 @@ class Holdings:
         return min((at_s for source, at_s in self.due_at.items() if source in sources), default=inf)
 
     def pop_due(self, sources: Collection[TopicIdPartition], now_s: float) -> list[Job]:
-        self._gathers_until_s = now_s + self._gather_s
+        self._gathers_until_s = now_s + GATHER_S
+        self._urgent_gathers_until_s = now_s + URGENT_GATHER_S
         jobs: list[Job] = []
         for source in [one for one in self._due if one in sources]:
             jobs += self._due.pop(source)

@@ -246,7 +246,6 @@ class SharePump:
                 self._rest(session, problem, now_s)
             if answer.jobs:
                 with self._lock:
-                    self._holdings.pace(session.keeps_order)
                     for job in answer.jobs:
                         self._holdings.add(job, now_s)
                 self._on_jobs()

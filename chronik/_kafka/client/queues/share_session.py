@@ -46,14 +46,13 @@ class _Sent(NamedTuple):
 class ShareSession:
     """All methods raise what `Connection` raises; the session is then unusable.
 
-    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none. `keeps_order`: the group does so for keys.
+    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none.
     """
 
     def __init__(self, connection: Connection, group: str, member: str) -> None:
         self.connection = connection
         self.is_fetching = False
         self.is_idle = False
-        self.keeps_order = False
         self.rests_until_s = 0.0
         self._group = group
         self._member = member
@@ -139,7 +138,6 @@ class ShareSession:
             self._unpack(results, answer)
             self.is_fetching = False
             self.is_idle = not answer.jobs
-            self.keeps_order = response.keeps_order
         return answer
 
     def _unpack(self, results: dict[tuple[bytes, int], share_fetch.PartitionData], answer: Answer) -> None:
@@ -168,7 +166,7 @@ def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterat
     for acquired in result.acquired_records:
         for offset in range(acquired.first_offset, acquired.last_offset + 1):
             if offset in records:
-                yield Job(source, records[offset], acquired.delivery_count, now_s)
+                yield Job(source, records[offset], acquired.delivery_count, now_s, is_urgent=result.is_urgent)
             else:
                 yield Job(source, Record(offset, -1, None, None), acquired.delivery_count, now_s, without_record)
 

@@ -195,7 +195,7 @@ class AcquiredRecords(Structure):
 
 
 class PartitionData(Structure):
-    __slots__ = ("partition_index", "error_code", "error_message", "acknowledge_error_code", "acknowledge_error_message", "current_leader", "records", "acquired_records")
+    __slots__ = ("partition_index", "error_code", "error_message", "acknowledge_error_code", "acknowledge_error_message", "current_leader", "records", "acquired_records", "is_urgent")
 
     partition_index: int
     error_code: int
@@ -205,6 +205,7 @@ class PartitionData(Structure):
     current_leader: LeaderIdAndEpoch
     records: Buffer | None
     acquired_records: list[AcquiredRecords]
+    is_urgent: bool
 
     def __init__(
         self,
@@ -217,6 +218,7 @@ class PartitionData(Structure):
         current_leader: LeaderIdAndEpoch = UNSET,
         records: Buffer | None = None,
         acquired_records: list[AcquiredRecords] = UNSET,
+        is_urgent: bool = False,
     ) -> None:
         self.partition_index = partition_index
         self.error_code = error_code
@@ -226,6 +228,7 @@ class PartitionData(Structure):
         self.current_leader = LeaderIdAndEpoch() if current_leader is UNSET else current_leader
         self.records = records
         self.acquired_records = [] if acquired_records is UNSET else acquired_records
+        self.is_urgent = is_urgent
 
 
 class ShareFetchableTopicResponse(Structure):
@@ -267,7 +270,7 @@ class NodeEndpoint(Structure):
 
 
 class ShareFetchResponse(Message):
-    __slots__ = ("throttle_time_ms", "error_code", "error_message", "acquisition_lock_timeout_ms", "responses", "node_endpoints", "keeps_order")
+    __slots__ = ("throttle_time_ms", "error_code", "error_message", "acquisition_lock_timeout_ms", "responses", "node_endpoints")
 
     api_key = 78
     min_version = 1
@@ -281,7 +284,6 @@ class ShareFetchResponse(Message):
     acquisition_lock_timeout_ms: int
     responses: list[ShareFetchableTopicResponse]
     node_endpoints: list[NodeEndpoint]
-    keeps_order: bool
 
     def __init__(
         self,
@@ -292,7 +294,6 @@ class ShareFetchResponse(Message):
         acquisition_lock_timeout_ms: int = 0,
         responses: list[ShareFetchableTopicResponse] = UNSET,
         node_endpoints: list[NodeEndpoint] = UNSET,
-        keeps_order: bool = False,
     ) -> None:
         self.throttle_time_ms = throttle_time_ms
         self.error_code = error_code
@@ -300,7 +301,6 @@ class ShareFetchResponse(Message):
         self.acquisition_lock_timeout_ms = acquisition_lock_timeout_ms
         self.responses = [] if responses is UNSET else responses
         self.node_endpoints = [] if node_endpoints is UNSET else node_endpoints
-        self.keeps_order = keeps_order
 
 
 def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
@@ -853,8 +853,25 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
             raise bad_length("PartitionData.acquired_records", position, -1)
         _tags = buffer[position]
         position += 1
+        is_urgent = False
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("PartitionData's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("PartitionData's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    is_urgent = _S_t.unpack_from(buffer, position)[0]
+                    position += 1
+                    if position != _tag_end:
+                        raise bad_tag("PartitionData.is_urgent", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(PartitionData)
         item.partition_index = partition_index
         item.error_code = error_code
@@ -864,6 +881,7 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
         item.current_leader = current_leader
         item.records = records
         item.acquired_records = acquired_records
+        item.is_urgent = is_urgent
         append(item)
     return items, position
 
@@ -972,25 +990,8 @@ def _decode_share_fetch_response_v1(buffer, position, size):
         raise bad_length("ShareFetchResponse.node_endpoints", position, -1)
     _tags = buffer[position]
     position += 1
-    keeps_order = False
     if _tags:
-        if _tags > 127:
-            _tags, position = read_uvarint(buffer, position - 1)
-        if _tags * 2 > size - position:
-            raise too_many("ShareFetchResponse's tagged fields", position, _tags, size - position)
-        for _ in range(_tags):
-            _tag, position = read_uvarint(buffer, position)
-            _length, position = read_uvarint(buffer, position)
-            _tag_end = position + _length
-            if _tag_end > size:
-                raise truncated("ShareFetchResponse's tagged fields", position, _length, size - position)
-            if _tag == 10000:
-                keeps_order = _S_t.unpack_from(buffer, position)[0]
-                position += 1
-                if position != _tag_end:
-                    raise bad_tag("ShareFetchResponse.keeps_order", position, _tag_end)
-            else:
-                position = _tag_end
+        position = skip_tagged_fields(buffer, position - 1, size)
     item = _new(ShareFetchResponse)
     item.throttle_time_ms = throttle_time_ms
     item.error_code = error_code
@@ -998,7 +999,6 @@ def _decode_share_fetch_response_v1(buffer, position, size):
     item.acquisition_lock_timeout_ms = acquisition_lock_timeout_ms
     item.responses = responses
     item.node_endpoints = node_endpoints
-    item.keeps_order = keeps_order
     return item, position
 
 
@@ -1055,7 +1055,18 @@ def _encode_partition_data_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             _encode_acquired_records_list_v1(out, _items)
-        out.append(0)
+        if item.is_urgent:
+            _count = 0
+            _section = bytearray()
+            if item.is_urgent:
+                _count += 1
+                _body = bytearray()
+                _body += _S_t.pack(item.is_urgent)
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_share_fetchable_topic_response_list_v1(out, items):
@@ -1129,18 +1140,7 @@ def _encode_share_fetch_response_v1(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_node_endpoint_list_v1(out, _items)
-    if item.keeps_order:
-        _count = 0
-        _section = bytearray()
-        if item.keeps_order:
-            _count += 1
-            _body = bytearray()
-            _body += _S_t.pack(item.keeps_order)
-            write_tag(_section, 10000, _body)
-        write_uvarint(out, _count)
-        out += _section
-    else:
-        out.append(0)
+    out.append(0)
 
 
 ShareFetchResponse._decoders = (
