@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+import chronik._clock  # noqa: F401 - before a test can freeze time
+
 if TYPE_CHECKING:
     from chronik.testing import Cluster
 

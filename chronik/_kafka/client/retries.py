@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from chronik._clock import monotonic
 from chronik._kafka.client.errors import (
     NO_TOPIC,
     InvalidResponseError,
@@ -92,14 +93,14 @@ def retry(
     sleep: Callable[[float], object] = time.sleep,
 ) -> Result:
     """Call `attempt` until it succeeds. Raises its last error after `seconds`, and any other at once."""
-    end_s = time.monotonic() + seconds
+    end_s = monotonic() + seconds
     failures = 0
     while True:
-        began_s = time.monotonic()
+        began_s = monotonic()
         try:
             return attempt()
         except Exception as error:
-            now_s = time.monotonic()
+            now_s = monotonic()
             expected_s = now_s - began_s if isinstance(error, UnknownResultError) else 0.0  # the broker would wait as long again
             if not may_repeat(error) or now_s + expected_s >= end_s:
                 raise

@@ -26,7 +26,7 @@ def reader_of(monkeypatch, responses):
         records = bytes(build_batch([Record(0, 0, None, b"x")], base_offset=offsets[PLACE])) if kind == "record" else b""
         return [] if fetcher.throttled else [(PLACE, PartitionData(records=records))]
 
-    monkeypatch.setattr(consumer, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(consumer, "monotonic", lambda: clock.now_s)
     monkeypatch.setattr(consumer.Fetcher, "fetch", fetch)
     monkeypatch.setattr(consumer, "list_offsets", lambda _, wanted, *__: {PLACE: 0 if wanted[PLACE] == EARLIEST else 2})
     return consumer.Reader(SimpleNamespace(seconds=TIMEOUT_S, topic=lambda _: SimpleNamespace(topic_id=b"id")), "orders", [0]), clock

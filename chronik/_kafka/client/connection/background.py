@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from functools import partial
 from typing import Any, TypeVar
 
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.retries import BACKOFF_S_MAX, retry
@@ -30,10 +30,10 @@ class BackgroundClient:
 
     @property
     def is_free(self) -> bool:
-        return self._job is None and time.monotonic() >= self._rests_until_s
+        return self._job is None and monotonic() >= self._rests_until_s
 
     def rest(self, seconds: float) -> None:
-        self._rests_until_s = time.monotonic() + seconds
+        self._rests_until_s = monotonic() + seconds
 
     def start(self, work: Callable[[Client], Result], done: Callable[[Result], None], failed: Callable[[Exception], None]) -> None:
         assert self._job is None

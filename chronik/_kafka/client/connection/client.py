@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import copy
 import re
-import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Self, TypeVar
 
+from chronik._clock import monotonic
 from chronik._kafka.client import retries
 from chronik._kafka.client.connection.connection import OPEN, Connection
 from chronik._kafka.client.connection.login import Access
@@ -213,7 +213,7 @@ class Client:
         brokers = {broker.node_id: self._address(broker.node_id, broker.host, broker.port) for broker in found.brokers}
         self.cache.set_brokers(found.cluster_id, brokers)
         if names is not None:
-            now_s = time.monotonic()
+            now_s = monotonic()
             self.cache.set_topics((TopicMetadata.of(topic, brokers, now_s) for topic in found.topics), now_s)
         return found
 
@@ -227,7 +227,7 @@ class Client:
         """The topics `names`, and those whose whole name fits `pattern`."""
         found = self.metadata(names if pattern is None else None, create).topics
         brokers = self.brokers
-        now_s = time.monotonic()
+        now_s = monotonic()
         matching = frozenset(one.name for one in found if one.name and pattern and not one.is_internal and pattern.fullmatch(one.name))
         topics = {one.name: TopicMetadata.of(one, brokers, now_s) for one in found if one.name and (one.name in names or one.name in matching)}
         if pattern is not None:
@@ -239,7 +239,7 @@ class Client:
 
     def cached_topics(self, tps: Iterable[TopicPartition]) -> dict[str, TopicMetadata]:
         """The topics of these partitions. Asks a broker unless the cache has all their leaders. Raises RefusedError for a missing topic."""
-        now_s = time.monotonic()
+        now_s = monotonic()
         found: dict[str, TopicMetadata] = {}
         wanted = by_topic(tps)
         for name, numbers in wanted.items():

@@ -5,10 +5,10 @@ from __future__ import annotations
 import selectors
 import socket
 import ssl
-import time
 from typing import Self
 
 from chronik._base.address import join_address
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.errors import Cause, InvalidResponseError, RefusedError, UnansweredError, UnsupportedApiError
 from chronik._kafka.client_session import RESPONSE_BYTES_MAX, ClientSession, LoginRefusedError, Response
@@ -43,7 +43,7 @@ class Connection:
         self.is_closed = False
         self.in_flight = 0
         """The number of requests whose responses are still to come."""
-        self._used_s = time.monotonic()
+        self._used_s = monotonic()
         self._throttled_s = 0.0  # when the last request was sent
         try:
             if access.tls is not None:
@@ -76,7 +76,7 @@ class Connection:
     @property
     def renews_login(self) -> bool:
         """Whether `start` is about to log in again. It can do that only when all responses have arrived."""
-        return self._login is not None and time.monotonic() >= self._session.renew_at_s
+        return self._login is not None and monotonic() >= self._session.renew_at_s
 
     def ask(self, request: Message, response: type[Response], last: int = 32767) -> Response:
         """Send `request` in the newest version that both sides know, at most `last`."""
@@ -105,7 +105,7 @@ class Connection:
         try:
             if self._login is not None and self.renews_login and not self.in_flight:
                 self._log_in(self._login)
-            self._throttled_s = self._session.throttled_s(time.monotonic())
+            self._throttled_s = self._session.throttled_s(monotonic())
             self.in_flight += 1
             self._transmit(self._session.encode(request, version))
         except BaseException:
@@ -126,7 +126,7 @@ class Connection:
         """Whether it is open and idle. A broker closes idle connections, and a request on one of those would have an unknown result."""
         if self.is_closed or self.in_flight:
             return False
-        if time.monotonic() - self._used_s > TRUSTED_S:
+        if monotonic() - self._used_s > TRUSTED_S:
             with selectors.DefaultSelector() as selector:
                 selector.register(self, selectors.EVENT_READ)
                 has_ended = bool(selector.select(0))
@@ -145,7 +145,7 @@ class Connection:
         if not 4 <= size <= RESPONSE_BYTES_MAX:
             raise UnansweredError(f"{self.address} is not a Kafka broker, or expects TLS")
         frame = self._receive(size)
-        self._used_s = time.monotonic()
+        self._used_s = monotonic()
         try:
             return self._session.decode(frame, response, version, self._used_s, self.in_flight - 1)
         except ConnectionError as error:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 
+from chronik._clock import monotonic
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.administration.groups import BY_NAME_VERSION, Committed
 from chronik._kafka.client.connection.background import BackgroundClient
@@ -37,8 +37,8 @@ class Committer:
         self._background = background
         self._assignment = assignment
         self._settings = settings
-        self._due_s = time.monotonic() + (settings.auto_commit_s or 0)
-        self._renewal_due_s = time.monotonic() + RENEWAL_S
+        self._due_s = monotonic() + (settings.auto_commit_s or 0)
+        self._renewal_due_s = monotonic() + RENEWAL_S
         self._last_report = ""
 
     def commit(self, offsets: Mapping[TopicPartition, Committed], generation: Generation | None) -> None:
@@ -76,7 +76,7 @@ class Committer:
 
     def maybe_commit(self, generation: Generation | None) -> None:
         """Begin the automatic commit if it is due."""
-        now_s = time.monotonic()
+        now_s = monotonic()
         if self._settings.auto_commit_s is None or now_s < self._due_s or not self._background.is_free:
             return
         self._due_s = now_s + self._settings.auto_commit_s

@@ -12,10 +12,10 @@ from __future__ import annotations
 import re
 import sys
 import threading
-import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 
+from chronik._clock import monotonic
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.administration.groups import Committed
@@ -239,11 +239,11 @@ class GroupConsumer:
         self._run_until(lambda: not self._is_rebalancing, self._settings.patience_s, may_rebalance=False)
 
     def _run_until(self, is_over: Callable[[], bool], timeout_s: float, may_rebalance: bool, wants_records: bool = False) -> None:
-        end_s = time.monotonic() + timeout_s
+        end_s = monotonic() + timeout_s
         while True:
             self._wake.clear()
             self._step(may_rebalance, wants_records)
-            left_s = end_s - time.monotonic()
+            left_s = end_s - monotonic()
             if is_over() or left_s <= 0:
                 return
             self._wake.wait(min(left_s, STEP_S))
@@ -316,7 +316,7 @@ class GroupConsumer:
     def _is_metadata_due(self) -> bool:
         if self._metadata_read_s is None:
             return bool(self._topics or self._pattern)
-        age_s = time.monotonic() - self._metadata_read_s
+        age_s = monotonic() - self._metadata_read_s
         if self._assignment.is_metadata_outdated:
             return age_s >= BACKOFF_S_MAX
         is_complete = self._assignment.has_all_leaders() and all(map(self._assignment.metadata.count, self._topics))
@@ -342,7 +342,7 @@ class GroupConsumer:
 
     def _use_metadata(self, metadata: MetadataSnapshot) -> None:
         self._assignment.use_metadata(metadata)
-        self._metadata_read_s = time.monotonic()
+        self._metadata_read_s = monotonic()
         self._may_create_topics = False
         for name in self._topics & metadata.topics.keys():
             code = metadata.topics[name].error_code

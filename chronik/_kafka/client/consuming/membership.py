@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
+from chronik._clock import monotonic
 from chronik._kafka.client import assignors
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.connection import Connection
@@ -122,7 +123,7 @@ class Membership:
         with self._changed:
             while not self._is_stopped:
                 is_member = self.status.generation is not None
-                left_s = self._heartbeat_due_s - time.monotonic()
+                left_s = self._heartbeat_due_s - monotonic()
                 if self.status.joining is not None or (is_member and left_s <= 0):
                     return self.status
                 self._changed.wait(left_s if is_member else None)
@@ -161,7 +162,7 @@ class Membership:
 
     def _plan_heartbeat(self) -> None:
         with self._changed:
-            self._last_heartbeat_s = time.monotonic()
+            self._last_heartbeat_s = monotonic()
             self._heartbeat_due_s = self._last_heartbeat_s + min(HEARTBEAT_S, self._session_timeout_ms / 3000)
 
     def _heartbeat(self, status: Status) -> None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import heapq
-import time
 from collections.abc import Generator, Iterator, Mapping
 
+from chronik._clock import monotonic
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
@@ -46,7 +46,7 @@ class Reader:
             yield from self._read(offsets, follow)
 
     def _read(self, offsets: dict[int, int], follow: bool) -> Iterator[list[Found]]:
-        progress_s = time.monotonic()
+        progress_s = monotonic()
         while True:
             left = offsets if follow else {number: offset for number, offset in offsets.items() if offset < self.ends[number]}
             if not left:
@@ -54,7 +54,7 @@ class Reader:
             before = sum(left.values())
             fetched = self._fetcher.fetch({(self._topic, number): offset for number, offset in left.items()})
             if not fetched and self._fetcher.throttled:
-                progress_s = time.monotonic()
+                progress_s = monotonic()
                 yield []
                 continue
             for tp, found in fetched:
@@ -67,8 +67,8 @@ class Reader:
                 if wanted:
                     yield wanted
             if sum(offsets[number] for number in left) != before:
-                progress_s = time.monotonic()
-            elif not follow and time.monotonic() > progress_s + self._patience_s:
+                progress_s = monotonic()
+            elif not follow and monotonic() > progress_s + self._patience_s:
                 tps = ", ".join(f"{self._topic}-{number} from offset {offset}" for number, offset in left.items())
                 text = f"no broker has returned the records of {tps} for {self._patience_s:g} s; check the cluster's health, or raise the timeout"
                 raise RefusedError(text, ErrorCode.REQUEST_TIMED_OUT)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import itertools
 import threading
-import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from chronik._clock import monotonic
 from chronik._kafka.records.reader import Record
 
 GRACE_S = 0.5
@@ -45,7 +45,7 @@ class Delivery:
         self.failures: dict[int | None, Exception] = {}
         """By partition. The key is None if no record has got a partition."""
         self.number = next(_numbers)
-        self.sent_s = time.monotonic()
+        self.sent_s = monotonic()
         self.timeout_s = timeout_s
         self.deadline_s = self.sent_s + timeout_s
         """Each acknowledgement moves it, so a delivery of any size ends in time."""
@@ -64,8 +64,8 @@ class Delivery:
     def wait(self) -> None:
         """Return when each record is written or has failed. After an interruption, records that are not yet sent are dropped."""
         try:
-            while self._unfinished and time.monotonic() < self.deadline_s + GRACE_S:
-                if self._running.acquire(timeout=max(self.deadline_s + GRACE_S - time.monotonic(), 0)):
+            while self._unfinished and monotonic() < self.deadline_s + GRACE_S:
+                if self._running.acquire(timeout=max(self.deadline_s + GRACE_S - monotonic(), 0)):
                     self._running.release()
         finally:
             if self._unfinished:

@@ -6,12 +6,12 @@ It sends in the background. Whatever arrives for a leader during one request goe
 from __future__ import annotations
 
 import os
-import time
 import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Self
 
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.delivery import Delivery, Written
 from chronik._kafka.client.producing.patience import Patience
@@ -65,9 +65,9 @@ class Producer:
 
     def close(self) -> None:
         """Deliveries that have not ended fail. Waits up to `CLOSE_S` for the threads, so that the process can fork safely."""
-        end_s = time.monotonic() + CLOSE_S
+        end_s = monotonic() + CLOSE_S
         for thread in self._sender().close():
-            thread.join(max(end_s - time.monotonic(), 0))
+            thread.join(max(end_s - monotonic(), 0))
 
     def __enter__(self) -> Self:
         return self

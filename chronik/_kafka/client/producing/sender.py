@@ -7,10 +7,10 @@ A thread starts when it has work, and ends when it has had none for `IDLE_S`.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.errors import Cause, ClientError, InvalidResponseError, LeaderRefusedError, RefusedError, refusal
@@ -68,7 +68,7 @@ class Sender:
                 self._wake(None)
             if self._patience is not None:
                 self._reserve(delivery, self._patience.buffer_bytes)
-            now_s = time.monotonic()
+            now_s = monotonic()
             name = delivery.topic
             if name not in self._topics:
                 self._topics[name] = TopicQueue(name)
@@ -86,7 +86,7 @@ class Sender:
     def give_up_overdue(self) -> None:
         with self._lock:
             for topic in self._busy.values():
-                topic.give_up_overdue(time.monotonic())
+                topic.give_up_overdue(monotonic())
 
     def close(self) -> list[threading.Thread]:
         """Fail the remaining deliveries. Returns the threads, each of which ends after its present request."""
@@ -163,7 +163,7 @@ class Sender:
         """One batch of each partition that `node` leads, with all records that have arrived."""
         batches: dict[PartitionQueue, Batch] = {}
         size_bytes = 0
-        now_s = time.monotonic()
+        now_s = monotonic()
         self._epochs.check_cluster(self._client.cluster_id)
         due = [queue for topic in self._busy.values() for leader, queue in topic.due() if leader == node]
         for queue in sorted(due, key=lambda one: one.sent_s):
@@ -193,7 +193,7 @@ class Sender:
         return outcomes | {queue: _outcome(queue, results.get(queue.tp)) for queue in encoded}
 
     def _conclude(self, node: int, batches: Mapping[PartitionQueue, Batch], outcomes: Mapping[PartitionQueue, Outcome]) -> None:
-        now_s = time.monotonic()
+        now_s = monotonic()
         for queue, outcome in outcomes.items():
             if isinstance(outcome, Exception):
                 queue.refuse(batches[queue], node, outcome)
@@ -211,7 +211,7 @@ class Sender:
 
     def _follow_metadata(self, client: Client) -> None:
         while topics := self._wait_for_topics():
-            asked_s = time.monotonic()
+            asked_s = monotonic()
             found = self._read_metadata(client, [topic.name for topic in topics])
             outlasts_outage = self._patience is not None and client.cluster_id is not None
             with self._lock:
@@ -220,13 +220,13 @@ class Sender:
                     if topic.is_replaced_by(result):
                         self._epochs.renounce()  # the whole cluster may be new, with the same configured id
                     topic.refresh(result, asked_s, outlasts_outage)
-                    self._dispatch(topic, time.monotonic())
+                    self._dispatch(topic, monotonic())
 
     def _wait_for_topics(self) -> list[TopicQueue]:
         """The topics that want newer metadata. Without any, the thread has ended for the others."""
         with self._lock:
             while self._topics and not self._is_closed:
-                now_s = time.monotonic()
+                now_s = monotonic()
                 self._review(now_s)
                 due = [topic for topic in self._busy.values() if topic.refresh_at_s <= now_s]
                 if due:

@@ -10,14 +10,14 @@ import _thread
 import logging
 import os
 import sys
-import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.wakeup import Wakeup
-from chronik._kafka.client.queues.share_holdings import SUSPECT_DELIVERY, Holdings, Job
+from chronik._kafka.client.queues.share_holdings import Holdings, Job
 from chronik._kafka.client.queues.share_membership import Prepare
 from chronik._kafka.client.queues.share_pump import OnError, SharePump
 from chronik._kafka.sharing import DELAY_MS_MAX, Verdict, shortened
@@ -62,7 +62,7 @@ class ShareConsumer:
     def subscribe(self, topics: Iterable[str]) -> None:
         """Jobs that were taken stay locked, also if their topic is left out."""
         with self._lock:
-            self._holdings.subscribe(frozenset(topics), time.monotonic())
+            self._holdings.subscribe(frozenset(topics), monotonic())
         self._wakeup.set()
 
     def limit(self, prefetch: int) -> None:
@@ -73,9 +73,9 @@ class ShareConsumer:
         self._maybe_offer()
 
     def suspect_from(self, delivery: int) -> None:
-        """Take records one at a time only from this delivery on. For a group with many deliveries."""
+        """Take records one at a time from this delivery on, instead of `SUSPECT_DELIVERY`."""
         with self._lock:
-            self._holdings.suspect_delivery = max(delivery, SUSPECT_DELIVERY)
+            self._holdings.suspect_delivery = delivery
 
     @property
     def taken_count(self) -> int:
@@ -99,7 +99,7 @@ class ShareConsumer:
         sent = _native("allocate_lock")()
         sent.acquire()
         with self._lock:
-            self._holdings.begin(job, time.monotonic())
+            self._holdings.begin(job, monotonic())
             if not self._holdings.is_due(job):
                 return
             self._awaited[job] = sent
@@ -120,14 +120,14 @@ class ShareConsumer:
         if delay_ms is not None:
             job.delay_ms = min(max(delay_ms, 0), DELAY_MS_MAX)
         with self._lock:
-            is_news = self._holdings.settle(job, verdict, time.monotonic())
+            is_news = self._holdings.settle(job, verdict, monotonic())
         if is_news:
             self._wakeup.set()
         self._maybe_offer()
 
     def close(self) -> None:
         """Deliver the verdicts, give back all other jobs, and leave the group."""
-        self._close_at_s = time.monotonic() + CLOSE_S
+        self._close_at_s = monotonic() + CLOSE_S
         self.subscribe(())
         self._running.acquire(timeout=2 * CLOSE_S)
         self._wakeup.close()
@@ -164,7 +164,7 @@ class ShareConsumer:
         if self._close_at_s is None:
             return False
         with self._lock:
-            return not self._holdings.has_unconfirmed() or time.monotonic() >= self._close_at_s
+            return not self._holdings.has_unconfirmed() or monotonic() >= self._close_at_s
 
     def _notice_sent(self) -> None:
         if self._awaited:

@@ -5,12 +5,12 @@ The member reads all partitions of its topics, whatever the coordinator assigns.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.background import BackgroundClient
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import MetadataSnapshot
@@ -95,7 +95,7 @@ class ShareMembership:
             self._beat_at_s = 0.0
         is_whole = None not in ids.values() and len(metadata.leaders) == sum(map(metadata.count, metadata.topics))
         if not is_whole:
-            self._find_at_s = min(self._find_at_s, time.monotonic() + RETRY_S)
+            self._find_at_s = min(self._find_at_s, monotonic() + RETRY_S)
 
     def _maybe_follow(self, source: TopicIdPartition, leader: Leader) -> None:
         """A broker may tell of an earlier leader. Leaving the present one would end the locks."""
@@ -141,7 +141,7 @@ class ShareMembership:
 
     def _not_beaten(self, error: Exception) -> None:
         self._report(error)
-        self._beat_at_s = min(self._beat_at_s, time.monotonic() + RETRY_S)
+        self._beat_at_s = min(self._beat_at_s, monotonic() + RETRY_S)
 
     def close(self) -> None:
         """Leave the group. If that fails, the coordinator removes the member after its session timeout."""

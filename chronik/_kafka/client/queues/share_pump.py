@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import logging
 import selectors
-import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from math import inf
 from uuid import uuid4
 
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.background import BackgroundClient
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.connection import Connection
@@ -89,7 +89,7 @@ class SharePump:
 
     def step(self) -> None:
         """Send what is due, then wait for responses or a wakeup."""
-        now_s = time.monotonic()
+        now_s = monotonic()
         topics = self._holdings.topics
         self._membership.step(topics, now_s)
         if now_s >= self._renew_at_s:
@@ -99,7 +99,7 @@ class SharePump:
         wake_at_s = now_s + BACKOFF_S_MAX if self._membership.is_busy(now_s) else self._renew_at_s
         for node, link in self._links.items():
             wake_at_s = min(wake_at_s, self._guarded(link, partial(self._serve, node, link, now_s)))
-        for key, _ in self._selector.select(max(wake_at_s - time.monotonic(), 0)):
+        for key, _ in self._selector.select(max(wake_at_s - monotonic(), 0)):
             if key.data is None:
                 self._wakeup.wait(0)
             else:
@@ -161,7 +161,7 @@ class SharePump:
             link.session = ShareSession(connection, self._group, self._member)
             self._selector.register(connection, selectors.EVENT_READ, link)
             with self._lock:
-                self._holdings.repeat_all(link.sources, time.monotonic())
+                self._holdings.repeat_all(link.sources, monotonic())
 
         link.background.start(partial(Client.broker, node_id=node), connected, partial(self._fail, link))
 
@@ -184,7 +184,7 @@ class SharePump:
             return work()
         except (ClientError, OSError) as error:
             self._fail(link, error)
-            return time.monotonic() + BACKOFF_S_MAX
+            return monotonic() + BACKOFF_S_MAX
 
     # Requests
 
@@ -239,7 +239,7 @@ class SharePump:
         session = link.session
         while session is not None:
             answer = session.receive()
-            now_s = time.monotonic()
+            now_s = monotonic()
             for outcome in answer.outcomes:
                 self._conclude(session, outcome, now_s)
             for problem in answer.problems:
@@ -291,7 +291,7 @@ class SharePump:
         """Warn of each error at most every `WARN_EVERY_S`, and not of an election that ends soon."""
         if self._on_error is not None:
             self._on_error(error)
-        now_s = time.monotonic()
+        now_s = monotonic()
         first_s, last_s = self._troubled_s
         if now_s - last_s > QUIET_S:
             first_s = now_s

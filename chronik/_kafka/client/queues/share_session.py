@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from chronik._clock import monotonic
 from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.errors import LeaderRefusedError, NetworkError, RefusedError, check
 from chronik._kafka.client.queues.share_holdings import Job, TopicIdPartition
@@ -91,7 +91,7 @@ class ShareSession:
         request.topics = topics
         request.forgotten_topics_data = forgotten
         self.is_fetching = records > 0
-        self._start(request, _Sent(share_fetch.ShareFetchResponse, by_source, records, time.monotonic()))
+        self._start(request, _Sent(share_fetch.ShareFetchResponse, by_source, records, monotonic()))
 
     def acknowledge(self, acks: Sequence[Acknowledgement]) -> None:
         by_source = _by_source(acks)
@@ -102,7 +102,7 @@ class ShareSession:
             topics.append(share_acknowledge.AcknowledgeTopic(topic_id=source.topic_id, partitions=[partition]))
         renews = any(verdict.keeps_lock for _, verdict in acks)
         request = share_acknowledge.ShareAcknowledgeRequest(is_renew_ack=renews, topics=topics)
-        self._start(request, _Sent(share_acknowledge.ShareAcknowledgeResponse, by_source, 0, time.monotonic()))
+        self._start(request, _Sent(share_acknowledge.ShareAcknowledgeResponse, by_source, 0, monotonic()))
 
     def end(self) -> None:
         """Give back all locks, without waiting for the response."""
@@ -162,7 +162,7 @@ def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterat
             records[record.offset] = record
     except RecordError:
         without_record = Verdict.REJECT
-    now_s = time.monotonic()
+    now_s = monotonic()
     for acquired in result.acquired_records:
         for offset in range(acquired.first_offset, acquired.last_offset + 1):
             if offset in records:
