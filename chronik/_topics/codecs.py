@@ -1,6 +1,7 @@
 """Turns the values of a type into bytes and back. pydantic does that for its own types, and msgspec for all others. No I/O.
 
-A value is decoded again before it is sent. So one that its handler would refuse fails in the sender, which can still do something about it.
+A value is decoded again before it is sent. So one that its handler would refuse or get changed fails in the sender,
+which can still do something about it.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ from typing import Any, Protocol
 
 import msgspec
 
+from chronik._topics.differences import find_difference
+
 VALUE_ERRORS = (ValueError, TypeError, ArithmeticError, RecursionError, msgspec.MsgspecError)
 _LONG_NUMBER = re.compile(rb"(?:^|[:,\[])\s*-?[0-9.]{17}")
-_MASK = b"**********"
-"""pydantic writes it in place of a secret."""
 
 
 class Codec(Protocol):
@@ -61,7 +62,7 @@ class WithMsgspec:
 
     def encode(self, value: Any) -> bytes | None:
         data = self._encoder.encode(value)
-        self._decoder.decode(data)
+        _check_unchanged(value, self._decoder.decode(data))
         return None if value is None else data
 
     def decode(self, data: bytes | None) -> Any:
@@ -84,9 +85,7 @@ class WithPydantic:
 
     def encode(self, value: Any) -> bytes | None:
         data = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
-        decoded = self._adapter.validate_json(data)
-        if _MASK in data and decoded != self._adapter.validate_python(value):
-            raise ValueError("pydantic would write asterisks in place of its secret; use str, or a field_serializer")
+        _check_unchanged(value, self._adapter.validate_json(data))
         return None if value is None else data
 
     def decode(self, data: bytes | None) -> Any:
@@ -124,6 +123,12 @@ def _suits_msgspec(kind: Any) -> bool:
 
 def name_of(kind: Any) -> str:
     return kind.__name__ if isinstance(kind, type) else str(kind)
+
+
+def _check_unchanged(sent: Any, read: Any) -> None:
+    difference = find_difference(sent, read)
+    if difference is not None:
+        raise ValueError(difference)
 
 
 def _document(data: bytes | None) -> bytes:

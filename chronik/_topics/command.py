@@ -16,6 +16,7 @@ from chronik._topics.errors import TopicError
 from chronik._topics.handlers import Handler, declared, handlers_of
 from chronik._topics.reloading import STOP_SIGNALS, run_with_reload
 from chronik._topics.running import WATCH_S, Running, working
+from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
 FAILED, USAGE = 1, 2
@@ -58,7 +59,7 @@ def _load(targets: list[str]) -> list[Handler]:
     if os.environ.get("DJANGO_SETTINGS_MODULE"):
         import_module("django").setup()
     functions: list[object] = []
-    for target in targets:
+    for target in sorted(targets, key=lambda one: ":" in one):  # whole modules first, which take all that is declared by then
         path, _, function = target.partition(":")
         name = os.path.normpath(path).removesuffix(".py").replace(os.sep, ".")
         module = _import(name, path)
@@ -85,8 +86,14 @@ class _Signals:
 
     def __init__(self) -> None:
         self.received: set[int] = set()
-        for number in STOP_SIGNALS:
-            signal.signal(number, self._receive)
+        self._before = {number: signal.signal(number, self._receive) for number in STOP_SIGNALS}
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._restore)
+
+    def _restore(self) -> None:
+        """The children of a handler must obey signals: multiprocessing ends them with SIGTERM."""
+        for number, handler in self._before.items():
+            signal.signal(number, handler)
 
     def _receive(self, number: int, _frame: object) -> None:
         if number in self.received:
@@ -95,7 +102,8 @@ class _Signals:
 
 
 async def _serve(handlers: list[Handler], signals: _Signals) -> None:
-    async with working(handlers) as workers:
+    workers = list(map(Worker, handlers))
+    async with working(workers):
         watch = asyncio.create_task(Running(workers).wait())
         while not signals.received and not watch.done():
             await asyncio.wait([watch], timeout=WATCH_S)

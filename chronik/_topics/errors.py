@@ -51,9 +51,14 @@ class SendError(TopicError):
 
 
 class InvalidValueError(TopicError, ValueError):
-    """A value or a record does not fit the topic's type."""
+    """A value or a record does not fit the topic's type.
+
+    Attributes:
+        sent: how many values at the beginning of `send_many` are stored.
+    """
 
     __module__ = "chronik"
+    sent = 0
 
 
 class Retry(Exception):

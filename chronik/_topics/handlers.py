@@ -64,8 +64,14 @@ def takes_record(function: Function) -> bool:
             signature.bind(*range(count))
         except TypeError:
             continue
-        return count == 2 or _wraps_one_with_record(function, signature)
+        return count == 2 or _may_take_record(signature) or _wraps_one_with_record(function, signature)
     raise TypeError(f"handler {name_of(function)} must take the value, or the value and a chronik.Record; it takes {signature}")
+
+
+def _may_take_record(signature: inspect.Signature) -> bool:
+    """A second parameter with a default gets the record only if its name or type asks for that."""
+    second = list(signature.parameters.values())[1:2]
+    return any(one.kind is one.POSITIONAL_OR_KEYWORD and (one.name == "record" or "Record" in str(one.annotation)) for one in second)
 
 
 def _wraps_one_with_record(function: Function, signature: inspect.Signature) -> bool:

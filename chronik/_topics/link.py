@@ -11,6 +11,7 @@ from chronik._kafka.client.producing.patience import Patience
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.client.settings.addresses import addresses_of, http_addresses, path_of
 from chronik._kafka.client.settings.cluster import ClusterSettings
+from chronik._kafka.client.settings.errors import SettingError
 from chronik._topics import redirection
 from chronik._topics.errors import translated
 from chronik._topics.provisioning import create_topic
@@ -20,6 +21,7 @@ from chronik._values.address import LOCAL_CLUSTER, LOCAL_REGISTRY
 BUFFER_BYTES = 256 << 20
 REQUESTS_IN_TIMEOUT = 3
 """A broker that hangs may take only a part of the timeout, so that another can be asked."""
+_SCHEMES = {"", "chronik", "chroniks", "plaintext"}
 
 
 class Destination(NamedTuple):
@@ -37,6 +39,8 @@ class Link:
         """Only the local cluster has a default registry: for any other, it would have the wrong schemas."""
         servers = url or LOCAL_CLUSTER
         addresses = addresses_of(servers, "servers")
+        for scheme in {one.scheme for one in addresses} - _SCHEMES:
+            raise SettingError("{servers} begins with {scheme}://; write chronik://, or chroniks:// for TLS", scheme=scheme)
         is_local = any(one.host in ("localhost", "127.0.0.1") and one.port == 9092 for one in addresses)
         registry = registry or (LOCAL_REGISTRY if is_local else None)
         self.name = ",".join(f"{one.host}:{one.port}" for one in addresses)

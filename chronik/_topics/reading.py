@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Generic, TypeVar
 
+from chronik._clock import monotonic
 from chronik._kafka.client.administration.offsets import offsets_from_time
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Found, Reader
@@ -106,8 +107,11 @@ class _Scan:
                 if not self._follows:
                     return
             except ClientError as error:
-                give_up_at_s = min(give_up_at_s, time.monotonic() + self._timeout_s)
-                if not self._may_wait(error) or (not self._follows and time.monotonic() >= give_up_at_s):
+                if error.cause is Cause.NO_TOPIC and self._topic_id is None and not self._follows:
+                    log.warning("Topic %s does not exist yet, so it has no records", self._topic)
+                    return
+                give_up_at_s = min(give_up_at_s, monotonic() + self._timeout_s)
+                if not self._may_wait(error) or (not self._follows and monotonic() >= give_up_at_s):
                     raise
                 self._was_missing |= error.cause is Cause.NO_TOPIC
                 self._pause(error)
@@ -120,8 +124,8 @@ class _Scan:
         return is_retriable(error) and (self._follows or has_reached_cluster)
 
     def _pause(self, error: ClientError) -> None:
-        if time.monotonic() >= self._warn_at_s:
-            self._warn_at_s = time.monotonic() + WARN_EVERY_S
+        if monotonic() >= self._warn_at_s:
+            self._warn_at_s = monotonic() + WARN_EVERY_S
             log.warning("Reading waits: %s", explained(error))
         time.sleep(PAUSE_S)
 

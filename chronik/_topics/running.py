@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import NoReturn
 
+from chronik._clock import monotonic
 from chronik._topics.errors import TopicError, explained
-from chronik._topics.handlers import Handler, handlers_of
-from chronik._topics.worker import Failure, Worker
+from chronik._topics.handlers import handlers_of
+from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
 WATCH_S = 0.25
@@ -26,7 +26,7 @@ class Running:
     @property
     def problem(self) -> str | None:
         """Why a handler has had errors of the cluster for five seconds or more, or None. Use it in a health check."""
-        now_s = time.monotonic()
+        now_s = monotonic()
         return self._first(lambda worker: worker.crash or worker.troubles.lasting(now_s))
 
     async def wait(self) -> NoReturn:
@@ -36,7 +36,7 @@ class Running:
             TopicError: the cluster has refused a handler for ten seconds, for example because it lacks a right.
         """
         while True:
-            problem = self._first(lambda worker: worker.crash or worker.troubles.final(time.monotonic()))
+            problem = self._first(lambda worker: worker.crash or worker.troubles.final(monotonic()))
             if problem is not None:
                 raise TopicError(problem)
             await asyncio.sleep(WATCH_S)
@@ -61,18 +61,18 @@ async def running(*handlers: Callable[..., object]) -> AsyncIterator[Running]:
     Raises:
         TopicError: the cluster refuses the login, or the settings of a handler.
     """
-    async with working(handlers_of(handlers)) as workers:
+    workers = list(map(Worker, handlers_of(handlers)))
+    async with working(workers):
         yield Running(workers)
 
 
 @asynccontextmanager
-async def working(handlers: Sequence[Handler], on_failure: Callable[[Failure], None] | None = None) -> AsyncIterator[list[Worker]]:
-    workers = [Worker(handler, on_failure) for handler in handlers]
+async def working(workers: Sequence[Worker]) -> AsyncIterator[None]:
     try:
         for worker in workers:
             log.info("%s", _description(worker))
             await worker.start()
-        yield workers
+        yield
     finally:
         busy = sum(worker.busy for worker in workers)
         if busy:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from types import UnionType
 from typing import Any, Generic, TypeVar, cast
 
+from chronik._clock import wall_time
 from chronik._kafka.dead_letters import RESENT_FOR
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._kafka.sharing import DELIVER_AT
 from chronik._topics import handlers, tracing
-from chronik._topics.errors import SendError, translated
+from chronik._topics.errors import InvalidValueError, SendError, translated
 from chronik._topics.handlers import Decorator, Function, Handler
 from chronik._topics.link import Destination, Link, link_to
 from chronik._topics.provisioning import GroupPlan
@@ -165,8 +165,8 @@ class Topic(Generic[T]):
         """The topic's records, for `for` or `async for`. Each partition is in order. Reading changes nothing for handlers, and ignores delays.
 
         Args:
-            since: a datetime with a zone, a timedelta before now, or a text such as `"1h"`, `"2027-03-01T09:00Z"` or `"now"`. By default, the
-                oldest record.
+            since: a datetime with a zone, a timedelta before now, or a text such as `"1h"` or `"2027-03-01T09:00Z"`. `"now"` is the end of the
+                topic when the loop begins. By default, the oldest record.
             follow: wait for new records, through any outage, instead of stopping at the end.
             skip_invalid: log a record that does not fit the type, instead of raising `InvalidValueError`.
         """
@@ -177,7 +177,7 @@ class Topic(Generic[T]):
             self._values.register(link.schemas)
 
     def _record(self, link: Link, value: T, key: Key, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
-        return KafkaRecord(0, int(1000 * time.time()), key_bytes(key), self._values.encode(value, link.schemas), headers)
+        return KafkaRecord(0, int(1000 * wall_time()), key_bytes(key), self._values.encode(value, link.schemas), headers)
 
     def _portions(self, link: Link, values: Iterable[T], key: Any, headers: Sequence[tuple[str, bytes]]) -> Iterator[tuple[int, list[KafkaRecord]]]:
         """Yield each portion with the number of values before it."""
@@ -196,6 +196,8 @@ class Topic(Generic[T]):
                     records = []
                     size_bytes = 0
         except Exception as error:
+            if isinstance(error, InvalidValueError):
+                error.sent = sent
             error.add_note(f"The first {sent} values were stored in topic {self.name}; the error came at index {sent + len(records)}")
             raise
         if records:
@@ -208,7 +210,7 @@ def _headers(given: Headers | None, delay: float | timedelta | None, at: datetim
     if delay is not None and at is not None:
         raise ValueError("give either delay or at")
     if delay is not None:
-        at = datetime.now(UTC) + timedelta(seconds=seconds_of(delay, "delay"))
+        at = datetime.fromtimestamp(wall_time() + seconds_of(delay, "delay"), UTC)
     if at is not None:
         time_ms_of(at, "at")
         headers[DELIVER_AT] = at.astimezone(UTC).isoformat()
@@ -219,8 +221,8 @@ def _since_ms(since: datetime | timedelta | str | None) -> int | None:
     if since is None:
         return None
     if isinstance(since, str):
-        return FROM_NOW if since == "now" else read_moment_ms(since, datetime.now())
-    return time_ms_of(datetime.now(UTC) - since if isinstance(since, timedelta) else since, "since")
+        return FROM_NOW if since == "now" else read_moment_ms(since, datetime.fromtimestamp(wall_time()))
+    return time_ms_of(datetime.fromtimestamp(wall_time(), UTC) - since if isinstance(since, timedelta) else since, "since")
 
 
 def _check_name(name: str, what: str, length_max: int) -> None:

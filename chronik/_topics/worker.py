@@ -8,14 +8,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import time
 import traceback
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 from weakref import WeakSet
 
+from chronik._clock import monotonic
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.queues.provisioning import Upkeep, ensure_topic
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
@@ -40,17 +39,14 @@ AHEAD_S = 0.1
 """It fetches as many jobs ahead as it has finished in this time. So slow handlers keep no job from other processes."""
 AHEAD_MAX = 1000
 REGISTRY_PAUSE_S = 1.0
-
-
-class Failure(NamedTuple):
-    error: BaseException
-    is_dead: bool
+FREE_DELIVERIES = 2
+"""A job runs in these whatever its attempts. The first also counts if it was only fetched ahead, or has raised Retry."""
 
 
 class Worker:
-    """`on_failure` is for tests: with it, a job that has failed comes back without a wait."""
+    """The member of a group that works for one handler. The test fixture has a subclass."""
 
-    def __init__(self, handler: Handler, on_failure: Callable[[Failure], None] | None = None) -> None:
+    def __init__(self, handler: Handler) -> None:
         self.handler = handler
         self.link = link_to(handler.destination)
         self.troubles = Troubles()
@@ -58,7 +54,7 @@ class Worker:
         """Why the consumer's thread has ended."""
         self.finished = 0
         """The attempts that have ended."""
-        self._on_failure = on_failure
+        self._prefetch = handler.concurrency
         self._loop = asyncio.get_running_loop()
         self._caller = Caller(handler.function, handler.concurrency)
         self._consumer: ShareConsumer | None = None
@@ -81,8 +77,8 @@ class Worker:
         consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, upkeep, self._call_for_jobs, log, self._note_trouble)
         self._consumer = consumer
         _consumers.add(consumer)
-        consumer.limit(handler.concurrency)
-        consumer.suspect_from(handler.group.attempts)
+        consumer.limit(self._prefetch)
+        consumer.suspect_from(max(handler.group.attempts, FREE_DELIVERIES + 1))
         consumer.subscribe([handler.topic])
 
     async def stop(self) -> None:
@@ -116,7 +112,7 @@ class Worker:
             log.warning("%s waits for the cluster: %s", self.handler.name, explained(error))
 
     def _note_trouble(self, error: Exception) -> None:
-        self.troubles.add(error, time.monotonic())
+        self.troubles.add(error, monotonic())
 
     # Taking jobs
 
@@ -146,7 +142,7 @@ class Worker:
         self._finished_before = self.finished
         self._timer = self._loop.call_later(AHEAD_S, self._fit_prefetch, consumer) if ahead else None
         if not self._is_stopping:
-            consumer.limit(self.handler.concurrency + ahead)
+            consumer.limit(self._prefetch + ahead)
 
     # One job
 
@@ -175,6 +171,8 @@ class Worker:
         if job.record.headers and is_for_another_group(job.record, handler.group.name):
             consumer.settle(job, Verdict.ACCEPT)
             return
+        if job.delivery > max(handler.group.attempts, FREE_DELIVERIES):
+            raise Reject("its last attempt was cut short, for example because its process died")
         try:
             needs_registry = handler.values.needs_registry(job.record, self.link.schemas)
             value = await self._decode_patiently(job) if needs_registry else self._decode(job)
@@ -200,7 +198,7 @@ class Worker:
             try:
                 return await self._caller.on_thread(self._decode, job)
             except ClientError as error:
-                if self.troubles.lasting(time.monotonic()) is None:
+                if self.troubles.lasting(monotonic()) is None:
                     log.warning("%s waits for a schema: %s", self.handler.name, explained(error))
                 self._note_trouble(error)
                 await asyncio.sleep(REGISTRY_PAUSE_S)
@@ -225,14 +223,9 @@ class Worker:
             self._release(consumer, job, error, wait_s)
 
     def _release(self, consumer: ShareConsumer, job: Job, error: BaseException, wait_s: float) -> None:
-        if self._on_failure is not None:
-            self._on_failure(Failure(error, is_dead=False))
-            wait_s = 0
         consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * wait_s), counts=not isinstance(error, Retry))
 
     def _give_up(self, consumer: ShareConsumer, job: Job, error: BaseException, reason: str) -> None:
-        if self._on_failure is not None:
-            self._on_failure(Failure(error, is_dead=True))
         consumer.settle(job, Verdict.REJECT, reason=reason)
 
 

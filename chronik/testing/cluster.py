@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import warnings
 from collections.abc import Callable, Mapping
@@ -347,7 +346,9 @@ class Cluster:
     # Handlers
 
     def run(self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S) -> list[BaseException]:
-        """Run handlers of `chronik.Topic` until no value is due. Retries do not wait; a value that was sent with a delay stays.
+        """Run handlers of `chronik.Topic` until no value is due. A failed attempt is repeated at once.
+
+        A value that was sent with a delay stays. One whose handler raises `Retry` stays until the next run.
 
         Returns the exceptions of all failed attempts. Raises AssertionError if values are left after `timeout` seconds.
 
@@ -357,7 +358,9 @@ class Cluster:
         """
         if has_loop():
             raise ClusterError("run would block the running event loop; use `await kafka.async_run(…)`")
-        return asyncio.run(self.async_run(*handlers, check=check, timeout=timeout))
+        from chronik.testing.handlers import run_on_own_loop
+
+        return run_on_own_loop(self.async_run(*handlers, check=check, timeout=timeout))
 
     async def async_run(self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S) -> list[BaseException]:
         """`run` for coroutines. The handlers run on the caller's event loop."""

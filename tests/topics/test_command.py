@@ -10,7 +10,7 @@ import chronik
 from tests.topics.support import CHRONIK, PATIENCE_S, environment, reasons, started, wait_for_text
 
 SHOP = """
-import os, time
+import multiprocessing, os, time
 import chronik
 
 jobs = chronik.Topic("jobs", str)
@@ -20,6 +20,12 @@ def work(job):
     print("began", job)
     if job == "crash":
         os._exit(9)
+    if job == "fork":
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(100,))
+        child.start()
+        time.sleep(0.5)
+        child.terminate()
+        child.join()
     while job == "long" and not os.path.exists("go"):
         time.sleep(0.02)
     print("did", job)
@@ -66,12 +72,22 @@ def test_a_second_signal_stops_at_once_and_the_value_comes_again(kafka, folder):
 
 
 def test_a_value_that_kills_its_process_ends_as_a_dead_letter(kafka, folder):
-    kafka.configure_group("workers", {"share.redelivery.backoff.ms": 0, "share.delivery.count.limit": 2})
+    kafka.configure_group("workers", {"share.redelivery.backoff.ms": 0})
     jobs.send("crash")
     for _ in range(2):
         with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop:work") as process:
             assert process.wait(PATIENCE_S) == 9
-    assert reasons(kafka, "workers", 1) == ["Offset delivery count exceeded the threshold."]
+    with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop:work"):
+        assert "because its process died" in reasons(kafka, "workers", 1)[0]
+
+
+def test_a_handler_can_end_its_own_child_processes(kafka, folder):
+    (folder / "more.py").write_text("import chronik\nchronik.Topic('jobs', str).handler(group='more')(print)")
+    jobs.send("fork")
+    with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop:work", "more"):
+        wait_for_text(kafka, folder / "log", "did fork")
+        wait_for_text(kafka, folder / "log", "in group more")
+    assert "others" not in (folder / "log").read_text()
 
 
 @pytest.mark.slow

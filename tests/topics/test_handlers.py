@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from confluent_kafka import Producer
+from freezegun import freeze_time
 
 import chronik
 from chronik._kafka.client.queues.resending import resend
@@ -80,12 +81,12 @@ def test_retry_is_not_limited_by_attempts_and_reject_ends_at_once(kafka):
         calls[order.number] += 1
         if order.number == 0:
             raise chronik.Reject("unknown customer")
-        if calls[1] <= 12:
+        if calls[1] <= 6:
             raise chronik.Retry(after=timedelta(days=1))
 
     orders.send_many([Order(0), Order(1)])
-    assert len(kafka.run(bill, check=False)) == 13
-    assert calls == {0: 1, 1: 13}
+    assert [len(kafka.run(bill, check=False)) for _ in range(7)] == [2, 1, 1, 1, 1, 1, 0]
+    assert calls == {0: 1, 1: 7}
     assert [reason.partition("\n")[0] for reason in reasons(kafka, "billing", 1)] == ["chronik.Reject: unknown customer"]
 
 
@@ -199,7 +200,8 @@ def test_a_retry_keeps_its_place_among_the_values_of_its_key(kafka):
             raise chronik.Retry(after=5) if order.number % 8 else OSError
 
     orders.send_many(map(Order, range(30)), key=lambda order: order.number % 3)
-    kafka.run(bill)
+    while kafka.run(bill):
+        pass
     for key in range(3):
         own = [number for number in calls if number % 3 == key]
         assert own == sorted(own) and set(own) == set(range(key, 30, 3))
@@ -212,6 +214,17 @@ def test_run_follows_values_from_one_handler_to_the_next(kafka):
     orders.send_many(map(Order, range(20)))
     kafka.run()
     assert sorted(mailed) == sorted(values(invoices)) == list(range(20))
+
+
+def test_frozen_time_is_that_of_handlers_and_stops_nothing(kafka):
+    seen = []
+    handler = orders.handler(group="billing")(lambda order, record=None: seen.append((datetime.now().year, record.offset)))
+    with freeze_time("2050-01-01"):
+        orders.send(Order(0))
+        orders.send(Order(1), delay=600)
+        kafka.run(handler)
+        assert len(values(orders, since="1h")) == 2
+    assert seen == [(2050, 0)]
 
 
 def test_aborted_records_are_not_handled(kafka):

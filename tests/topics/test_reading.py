@@ -33,9 +33,9 @@ def test_an_invalid_record_raises_after_those_before_it_or_is_skipped(kafka, cap
     assert values(orders, skip_invalid=True) == [Order(0), Order(2)] and "offset 1" in caplog.text
 
 
-def test_a_missing_topic_is_an_error(shared_kafka):
-    with pytest.raises(chronik.TopicError, match="no such topic"):
-        values(chronik.Topic("never-written", str))
+def test_a_topic_is_empty_before_its_first_use(shared_kafka, caplog):
+    assert values(chronik.Topic("never-written", str)) == []
+    assert "never-written does not exist yet" in caplog.text
 
 
 async def test_following_waits_for_the_topic_and_outlasts_restarts_and_added_partitions(kafka, monkeypatch, caplog):

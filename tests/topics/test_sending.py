@@ -14,7 +14,7 @@ import pytest
 
 import chronik
 from benchmarks.ports import free_base
-from chronik._topics import link
+from chronik._topics import link, redirection
 from tests.topics.support import PATIENCE_S, Order, settings, values
 
 orders = chronik.Topic("orders", Order)
@@ -82,7 +82,7 @@ def test_an_error_among_many_says_how_many_were_stored(kafka):
     with pytest.raises(chronik.InvalidValueError) as invalid:
         orders.send_many([*map(Order, range(5001)), Order("x")])
     assert invalid.value.__notes__ == ["The first 5000 values were stored in topic orders; the error came at index 5001"]
-    assert len(values(orders)) == 5000
+    assert len(values(orders)) == invalid.value.sent == 5000
 
 
 async def test_a_value_that_is_too_large_fails_alone(kafka):
@@ -141,6 +141,7 @@ def test_a_deleted_topic_is_created_again(kafka):
 
 
 def test_the_address_comes_from_the_variable_and_a_missing_cluster_has_advice(monkeypatch):
+    monkeypatch.setattr(redirection, "active", [])  # a shared broker may run
     port = free_base([0])
     monkeypatch.setenv("CHRONIK_URL", f"chronik://127.0.0.1:{port}")
     with pytest.raises(chronik.SendError, match=rf"127.0.0.1:{port}.*`chronik-server dev`"):
@@ -149,6 +150,9 @@ def test_the_address_comes_from_the_variable_and_a_missing_cluster_has_advice(mo
     with pytest.raises(chronik.TopicError, match="CHRONIK_URL") as wrong:
         orders.send(Order(0))
     assert "cret" not in str(wrong.value)
+    monkeypatch.setenv("CHRONIK_URL", f"chronics://127.0.0.1:{port}")
+    with pytest.raises(chronik.TopicError, match="begins with chronics://"):
+        orders.send(Order(0))
 
 
 def test_a_test_cluster_replaces_any_address(kafka):

@@ -1,5 +1,6 @@
 """Each kind of type gets its values back exactly, and no data makes decoding fail in another way than with InvalidValueError."""
 
+import re
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -98,6 +99,37 @@ def test_composed_types(kind, value):
 
 class Login(pydantic.BaseModel):
     password: pydantic.SecretStr
+
+
+class Renamed(pydantic.BaseModel):
+    amount: int = pydantic.Field(0, serialization_alias="Amount")
+
+
+@dataclass
+class Created:
+    number: int
+
+
+@dataclass
+class Cancelled:
+    number: int
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "message"),
+    [
+        (Created, Cancelled(1), "$ is a Cancelled, but would be read as a Created"),
+        (dict[str, list[Created | Cancelled]], {"a": [Created(1), Cancelled(1)]}, "$['a'][1] is a Cancelled"),
+        (Renamed, Renamed(amount=99), "$.amount would be read as another value"),
+    ],
+)
+def test_a_value_that_would_change_is_not_sent(kind, value, message):
+    with pytest.raises(InvalidValueError, match=re.escape(message)):
+        stored(kind, value)
+
+
+def test_plain_values_may_change_their_type():
+    assert read(dict, stored(dict, {"a": (date(2027, 1, 1), Created(1))})) == {"a": ["2027-01-01", {"number": 1}]}
 
 
 @pytest.mark.parametrize(
