@@ -9,6 +9,7 @@ from broker.backup.checking import Checker
 from broker.backup.collecting import Collector
 from broker.backup.keeping import check_clock, collection_pause_ms
 from broker.backup.rounds import Rounds
+from broker.io.cluster_time import UNKNOWN, VALID_MS
 from broker.io.tasks import OneAtATime
 from broker.node.parts.base import NodeBase
 from broker.node.parts.remote import Remote
@@ -37,6 +38,8 @@ class BackupCare:
         self._collect_ms = 0
         self._check_ms = 0
         self._probe_ms = base.clock.now_ms() + self._limits.probe_ms
+        self._clocks_due_ms = base.clock.now_ms() + VALID_MS
+        """The other nodes have told their time by then."""
         self._failures: dict[str, str] = {}
 
     @property
@@ -52,7 +55,8 @@ class BackupCare:
             return  # the lease has ended just now
         if last is None or last.keep_ms != self._base.remote.backup_keep_ms:
             return  # all backups stay until one was made with this cluster's history and setting
-        if last.number != self._collected and now_ms >= self._collect_ms:
+        awaits_clocks = now_ms < self._clocks_due_ms and self._base.time.passed_ms() == UNKNOWN
+        if last.number != self._collected and now_ms >= self._collect_ms and not awaits_clocks:
             self._jobs.maybe_start(lambda: self._collect(last), key="collect")
         if last.history != self._checked_history:  # the prefix may have been emptied
             self._checked_history = last.history
