@@ -11,7 +11,7 @@ from broker.metadata.builder import task_record
 from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, check_finalized
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
-from broker.metadata.operations.renaming import check_replaceable, rename
+from broker.metadata.operations.renaming import check_replaceable, copy_acls, rename
 from broker.metadata.operations.topics import CreateTopics, NewTopic
 from broker.metadata.restores import AT_A_TIME, RESTORES_MAX, check_pace, running_restores
 from broker.metadata.tasks import RESTORE
@@ -58,6 +58,7 @@ class StartRestore(OperationBase, frozen=True, omit_defaults=True):
         check_finalized(draft.image, RELEASE_0_5, REPLACING)
         check_replaceable(present)
         rename(draft, present, self.keep_as, replaced=True)
+        copy_acls(draft, present.name, self.keep_as)
         return msgspec.structs.replace(self.restoration, replaced_id=present.topic_id)
 
 

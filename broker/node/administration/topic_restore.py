@@ -102,7 +102,7 @@ class RestoreRequests:
             *accept_gaps([*_older_partitions(saved, manifest.time_ms), *gaps], allow_stale),
             *_replacing_remarks(present, keep_as),
             *(_repetition_remarks(self._base.image(), what, keep_as) if present is not None else ()),
-            *self._exposure_remarks(topic, name if present is None else keep_as),
+            *self._exposure_remarks(topic, name if present is None else keep_as, keeps_acls=present is not None),
             *_group_remarks(groups, is_finalized_now),
             *definition.remarks,
         ]
@@ -163,9 +163,9 @@ class RestoreRequests:
         advice = "choose another name (--as), or add --replace, which keeps the present topic under another name"
         raise Refused("topic_exists", f"topic {name} exists, and a restore overwrites nothing", advice)
 
-    def _exposure_remarks(self, topic: str, other: str) -> list[str]:
+    def _exposure_remarks(self, topic: str, other: str, keeps_acls: bool) -> list[str]:
         """It names no user, because anybody may read the messages of tasks."""
-        if not is_exposed(self._base.image().acls, topic, other, bool(self._base.settings[OPEN_WITHOUT_ACLS])):
+        if not is_exposed(self._base.image().acls, topic, other, bool(self._base.settings[OPEN_WITHOUT_ACLS]), keeps_acls):
             return []
         return [f"users who cannot read {topic} may be able to read {other}, unless you add ACLs for that name"]
 

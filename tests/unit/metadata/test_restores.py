@@ -26,6 +26,7 @@ from broker.metadata.restores import RESTORES_MAX, backups_in_use, without_resto
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, REBALANCE, running_task
 from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import KafkaError
+from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 
 
 def built(records):
@@ -133,6 +134,21 @@ def replacing(level=RELEASE_0_5, keep_as="kept"):
 def names(image):
     assert built(image_records(image)) == replace(image, version=0)
     return {name: (topic.topic_id, topic.replaced) for name, topic in image.topics.items() if name != "a.b"}
+
+
+@pytest.mark.parametrize(("keep_as", "copied"), [("orders-replaced", ["ann"]), ("kept", ["ann", "bob"])])
+def test_a_replaced_topic_takes_along_the_acls_that_its_new_name_lacks(keep_as, copied):
+    rules = [("ann", Pattern.LITERAL, "orders"), ("bob", Pattern.PREFIXED, "ord"), ("eve", Pattern.LITERAL, "*"), ("joe", Pattern.LITERAL, "other")]
+    draft = new_draft(RELEASE_0_5)
+    draft.add(
+        r.AclsChanged(
+            tuple(Acl(Resource.TOPIC, name, pattern, f"User:{user}", "*", Operation.READ, Permission.DENY) for user, pattern, name in rules)
+        )
+    )
+    CreateTopics((NewTopic("orders", 1, 1, topic_id=OLD),)).execute(draft)
+    start(draft, keep_as=keep_as)
+    found = draft.image.acls[Resource.TOPIC, Pattern.LITERAL, keep_as]
+    assert [(acl.principal, acl.permission) for acl in found] == [(f"User:{user}", Permission.DENY) for user in copied]
 
 
 def test_a_replaced_topic_is_kept_and_the_epochs_of_its_name_never_fall():

@@ -1,26 +1,22 @@
-"""Finds out whether more users can read a topic's records under another name. ACLs belong to names, and a restore copies none. Pure."""
+"""Finds out whether more users can read a topic's records under another name. Only a replaced topic takes its ACLs along. Pure."""
 
 from __future__ import annotations
 
-from broker.security.acls import EVERYTHING, Acls
-from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
+from broker.metadata.operations.renaming import acls_of_topic
+from broker.security.acls import Acls
+from chronik._kafka.security.acls import Acl, Operation, Permission
 
 
-def is_exposed(acls: Acls, name: str, other: str, open_without_acls: bool) -> bool:
+def is_exposed(acls: Acls, name: str, other: str, open_without_acls: bool, keeps_acls: bool = False) -> bool:
     """Whether somebody who cannot read `name` may be able to read `other`. In doubt it is true: wildcards among users and hosts are not resolved."""
-    before, after = _matching(acls, name), _matching(acls, other)
+    before = acls_of_topic(acls, name)
+    after = acls_of_topic(acls, other) + (before if keeps_acls else [])
     if open_without_acls and not (before and after):
         return bool(before)
     allowed = _readers(after, Permission.ALLOW)
     newly_allowed = allowed - _readers(before, Permission.ALLOW)
     no_longer_denied = _readers(before, Permission.DENY) - _readers(after, Permission.DENY)
     return bool(newly_allowed or (allowed and no_longer_denied))
-
-
-def _matching(acls: Acls, name: str) -> list[Acl]:
-    prefixes = ((Pattern.PREFIXED, name[: length + 1]) for length in range(len(name)))
-    patterns = ((Pattern.LITERAL, name), (Pattern.LITERAL, EVERYTHING), *prefixes)
-    return [acl for pattern, text in patterns for acl in acls.get((Resource.TOPIC, pattern, text), ())]
 
 
 def _readers(acls: list[Acl], permission: Permission) -> set[tuple[str, str]]:
