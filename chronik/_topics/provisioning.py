@@ -46,8 +46,9 @@ def ensure_group(plan: GroupPlan, client: Client) -> None:
     needed = _NEEDED | ({_ORDER: "true"} if plan.is_ordered else {})
     changes = {name: value for name, value in needed.items() if str(present[name]["value"]).lower() != value}
     changes |= {name: value for name, value in (_DEFAULTS | {_DEAD_LETTERS: own_dead_letters}).items() if not present[name]["changed"]}
-    if int(present[_LIMIT]["value"]) < plan.attempts:
-        changes[_LIMIT] = str(plan.attempts)
+    limit = int(present[_LIMIT]["value"])
+    if limit < plan.attempts or not present[_LIMIT]["changed"]:  # a default is that of one node, and the leader may have another
+        changes[_LIMIT] = str(max(limit, plan.attempts))
     if changes.get(_DEAD_LETTERS, present[_DEAD_LETTERS]["value"]) == own_dead_letters:
         ensure_topic(client, own_dead_letters, _create_dead_letters)
     if changes:

@@ -3,6 +3,7 @@
 Each value that was sent is handled or dead, and none begins before its predecessor with the same key is finished.
 """
 
+import asyncio
 import json
 import random
 import signal
@@ -12,6 +13,8 @@ from contextlib import ExitStack
 import pytest
 
 import chronik
+from chronik._topics import redirection
+from tests.processes import ProcessCluster, wait_until
 from tests.topics.support import CHRONIK, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -72,6 +75,30 @@ class Scene:
 
     def rest(self):
         time.sleep(1.5)
+
+
+def test_attempts_hold_where_one_node_has_a_lower_default(tmp_path, monkeypatch):
+    monkeypatch.setattr(redirection, "active", [])  # a shared broker may run
+    done = []
+
+    async def handle_all():
+        async with chronik.running(work):
+            await asyncio.to_thread(wait_until, "all jobs", lambda: len(done) == 30)
+
+    cluster = ProcessCluster(tmp_path, 3, {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1", "CHRONIK_KAFKA__NUM_PARTITIONS": "6"})
+    cluster.nodes[3].environment = cluster.nodes[3].environment | {"CHRONIK_KAFKA__GROUP_SHARE_DELIVERY_COUNT_LIMIT": "2"}
+    with cluster:
+        jobs = chronik.Topic("jobs", int, url=cluster.bootstrap)
+
+        @jobs.handler(group="workers", attempts=4, backoff=0, ordered=True)
+        def work(job, record):
+            if record.attempt < 4:
+                raise OSError
+            done.append(job)
+
+        jobs.send_many(range(30), key=str)
+        asyncio.run(handle_all())
+        assert sorted(done) == list(range(30)) and not list(chronik.Topic("dlq.workers", int, url=cluster.bootstrap).read())
 
 
 @pytest.mark.parametrize("seed", [1, 2])
