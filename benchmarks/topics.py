@@ -3,7 +3,7 @@
 - write: the sender's CPU time for an awaited write of a small JSON value, with 200 callers. The peer is aiokafka with idempotence and `json.dumps`.
 - slow: handlers that sleep for 100 ms, at a concurrency of 200, on one partition. The peer is the ideal of 2,000 a second.
 - empty: handlers that do nothing, on a backlog. The peer is nats-py on JetStream with three replicas and fsync; it needs `nats-server` on the PATH.
-- order: the same with 1,000 keys and `ordered=True`. The peer is the same without order.
+- order: the same with 1,000 keys at random, and `ordered=True`. The peer is the same without order.
 - import: a new process that declares a topic, beside one that imports aiokafka.
 
 A rate counts from the first value until the broker has confirmed that all are done. The two sides take turns, and the median of the rounds counts.
@@ -25,6 +25,7 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from itertools import count
 from pathlib import Path
+from random import Random
 from statistics import median
 
 import nats
@@ -74,7 +75,8 @@ async def aiokafka_write_us(cluster: Cluster, total: int) -> float:
 
 async def our_rate(total: int, sleep_s: float = 0, ordered: bool = False) -> float:
     topic = chronik.Topic(next(_names), Order)
-    await topic.asend_many(map(Order, range(total)), key=lambda order: order.number % KEYS)
+    chance = Random(1)
+    await topic.asend_many(map(Order, range(total)), key=lambda _: chance.randrange(KEYS))
     begun: list[float] = []
     has_all = asyncio.Event()
 

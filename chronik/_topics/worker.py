@@ -38,6 +38,8 @@ REQUEST_S = 3.0
 AHEAD_S = 0.1
 """It fetches as many jobs ahead as it has finished in this time. So slow handlers keep no job from other processes."""
 AHEAD_MAX = 1000
+ORDERED_JOBS_MAX = 200
+"""With an order, it fetches ahead only up to so many jobs in all. The more keys are in use, the more records the leader must hold back one by one."""
 REGISTRY_PAUSE_S = 1.0
 FREE_DELIVERIES = 2
 """A job runs in these whatever its attempts. The first also counts if it was only fetched ahead, or has raised Retry."""
@@ -138,11 +140,12 @@ class Worker:
             self._is_stopping = True
 
     def _fit_prefetch(self, consumer: ShareConsumer) -> None:
-        ahead = min(self.finished - self._finished_before, AHEAD_MAX)
+        ahead_max = max(ORDERED_JOBS_MAX - self.handler.concurrency, 0) if self.handler.group.is_ordered else AHEAD_MAX
+        recent = self.finished - self._finished_before
         self._finished_before = self.finished
-        self._timer = self._loop.call_later(AHEAD_S, self._fit_prefetch, consumer) if ahead else None
+        self._timer = self._loop.call_later(AHEAD_S, self._fit_prefetch, consumer) if recent else None
         if not self._is_stopping:
-            consumer.limit(self._prefetch + ahead)
+            consumer.limit(self._prefetch + min(recent, ahead_max))
 
     # One job
 
