@@ -180,7 +180,7 @@ def main() -> None:
         if "order" in rows:
             compare("order", "a second", partial(our_rate, total, ordered=True), partial(our_rate, total), rounds)
         if "empty" in rows and shutil.which("nats-server") is None:
-            print("empty: SKIPPED; it needs nats-server, which conda-forge has")
+            print("empty: SKIPPED; it needs nats-server 2.10 or later: go install github.com/nats-io/nats-server/v2@latest")
         elif "empty" in rows:
             with nats_cluster() as url:
                 compare("empty", "a second", partial(our_rate, total), partial(nats_rate, url, total), rounds)
