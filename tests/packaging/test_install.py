@@ -59,7 +59,8 @@ def test_the_wheel_has_only_modules_that_the_product_imports(wheel):
     """So it has no generator, and nothing that only tests use."""
     graph = grimp.build_graph("chronik", *PACKAGES, cache_dir=None)
     loaded_by_name = {*graph.find_children("broker.handlers"), *graph.find_children("cli.standins"), protobuf.RAFT, protobuf.CLUSTER}
-    starts = {"chronik.__main__", "chronik.ctl", "chronik.celery", "chronik.pytest_plugin", *loaded_by_name}
+    starts = {"chronik.__main__", "chronik.ctl", "chronik._topics.command", "chronik.celery", "chronik.taskiq", "chronik.pytest_plugin"}
+    starts |= loaded_by_name
     used = starts.union(*map(graph.find_upstream_modules, starts))
     with zipfile.ZipFile(wheel) as archive:
         files = [name for name in archive.namelist() if name.endswith(".py") and not name.endswith("__init__.py")]
@@ -124,6 +125,11 @@ def test_the_administration_is_installed_under_both_names(installed: Path, proje
 
 def test_the_server_is_installed_under_both_names(installed: Path, project: Path) -> None:
     assert run(installed / "kraft-server", "start", "--help", where=project).stdout.startswith("Usage: kraft-server start")
+
+
+def test_the_command_for_applications_imports_the_users_packages(installed, project):
+    done = run(installed / "chronik", "run", "broker:MINE", where=project)
+    assert done.stderr.startswith("error: True is not a handler"), done.stderr
 
 
 def test_the_sources_run_when_asked_for(installed: Path, tmp_path: Path) -> None:

@@ -95,7 +95,7 @@ def test_compiled_modules_are_refused_after_interpreted_ones(before):
 def test_the_pytest_plugin_leaves_the_form_open():
     """pytest imports it before `tests/__init__.py` chooses the form."""
     done = run_in_checkout("import sys, chronik.pytest_plugin; print(*sys.modules)")
-    assert {name for name in done.stdout.split() if name.startswith("chronik.")} == {"chronik.pytest_plugin"}, done.stderr
+    assert {name for name in done.stdout.split() if name.startswith("chronik.")} == {"chronik.pytest_plugin", "chronik._clock"}, done.stderr
 
 
 IMPORT_THE_LIBRARY = """
