@@ -155,7 +155,9 @@ class Loader:
     def _read(self, offset: int, size: int, read_committed: bool, then: Callable[[Window], None]) -> None:
         def done(result: ReadResult) -> None:
             if result.size and not self._closed:
-                then(Window(offset, result))
+                window = Window(offset, result)
+                self._maybe_drop_overlapped(window)
+                then(window)
             elif result.error is SLOW:
                 self._end_after(100)
             else:  # out of range: the records were deleted meanwhile, and the next attempt skips them
@@ -173,6 +175,14 @@ class Loader:
             self._context.large_reads.add(self, start)  # until its turn, it stays in `cached`, and may lose its windows
         else:
             start()
+
+    def _maybe_drop_overlapped(self, window: Window) -> None:
+        """A record that compaction has removed has no key in the newer window. From an older one, it would be delivered out of turn."""
+        if not self.keeps_order or not self._partition.config.compacted:
+            return
+        self.old = [one for one in self.old if not _overlap(one, window)]
+        if self.new is not None and _overlap(self.new, window):
+            self.new = None
 
     def _may_be_large(self, offset: int) -> bool:
         """Reads from a bucket take no turn, because they could keep it for long."""
@@ -249,3 +259,8 @@ class Loader:
         self._closed = True
         self._end_turn()
         self.drop()
+
+
+def _overlap(one: Window, other: Window) -> bool:
+    """A window's first batch may begin before the offset that was asked for."""
+    return one.start < other.stop and min([other.start, *other.firsts[:1]]) < one.stop

@@ -352,3 +352,23 @@ def test_records_are_urgent_when_a_key_is_hot_or_no_other_is_left(line, is_hot):
     assert is_urgent(worker)
     assert not worker.say(1, RELEASE)
     assert not is_urgent(bench.join()), "other clients get no field of Chronik's own"
+
+
+@pytest.mark.parametrize("phase_ms", range(0, 2000, 250))
+def test_records_that_compaction_has_removed_do_not_come_from_memory_out_of_turn(phase_ms):
+    def count_stored():
+        found = bench.result(lambda done: bench.partition().read(0, 1 << 20, -1, False, True, done))
+        return len(list(read_batches(b"".join(found.chunks))))
+
+    bench = Bench(ON, {"cleanup.policy": "compact", "segment.ms": "1000", "min.cleanable.dirty.ratio": "0"})
+    member = bench.join()
+    get(member)
+    send(bench, "xy")
+    bench.wait(8000 + phase_ms)  # the leader reads ahead while nobody asks
+    send(bench, "bbb")
+    bench.wait(1100)
+    send(bench, "z")
+    bench.until(lambda: count_stored() == 4)
+    member.fetch()
+    keys = [record.key for part in member.parts for record in read_batches(part.records)]
+    assert keys.count(b"b") == 1
