@@ -229,8 +229,10 @@ class Holdings:
         return self._locked.get((job.source, job.record.offset)) is job
 
     def _release(self, jobs: list[Job], now_s: float) -> None:
+        """They have not begun, so they need no backoff."""
         for job in jobs:
             job.verdict = Verdict.RELEASE
+            job.delay_ms = 0
             self._send(job, now_s)
         self._fresh = deque(job for job in self._fresh if job.verdict.keeps_lock)
         self._suspects = deque(job for job in self._suspects if job.verdict.keeps_lock)
