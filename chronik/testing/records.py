@@ -17,7 +17,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Record(NamedTuple):
-    """One committed record. `timestamp`: ms since 1970."""
+    """One committed record: `topic`, `partition`, `offset`, `timestamp` in ms since 1970, `key` and `value` as bytes, and `headers` as pairs."""
 
     topic: str
     partition: int

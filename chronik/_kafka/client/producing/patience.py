@@ -1,4 +1,4 @@
-"""What a producer does when records cannot be written at once."""
+"""The options of a producer that waits out failures instead of reporting them."""
 
 from __future__ import annotations
 
