@@ -5,6 +5,7 @@ The leader of `__meta` decides when the data is deleted: when the time is over, 
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -26,6 +27,8 @@ Json = Mapping[str, Any]
 
 CHANGE_TIMEOUT_MS = 30_000
 CHECK_EVERY_MS = 2_000
+ELECTION_MS = 5_000
+LOOK_AGAIN_S = 0.05
 SPACE_SHOWN_MS = 10_000
 """After this time, health checks show the space that a deleted topic has freed."""
 _LIST = "kraft-ctl topic list --deleted shows those that can be restored"
@@ -77,8 +80,17 @@ class DeletedTopics:
             code, hint = _CODES.get(error.code, ("refused", "kraft-ctl health shows the state of the cluster"))
             raise Refused(code, error.message, hint) from error
         topic = self._base.image().topics[name]
-        away = [one.partition for one in topic.partitions if self._base.leaders.leader_of(one.group_id)[0] < 0]
+        away = await self._wait_for_leaders(topic)
         return {"topic": name, "topic_id": topic.topic_id.hex(), "partitions": len(topic.partitions), "without_leader": away}
+
+    async def _wait_for_leaders(self, topic: TopicImage) -> list[int]:
+        """Returns the partitions that have none in the end. One that is only in an election must not be reported as away."""
+        end_ms = self._base.clock.now_ms() + ELECTION_MS
+        while True:
+            away = [one.partition for one in topic.partitions if self._base.leaders.leader_of(one.group_id)[0] < 0]
+            if not away or self._base.clock.now_ms() >= end_ms:
+                return away
+            await asyncio.sleep(LOOK_AGAIN_S)
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second on every node."""
