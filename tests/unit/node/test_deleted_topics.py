@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
@@ -41,6 +42,7 @@ class Node:
             machine=SimpleNamespace(serving=True),
             controller=SimpleNamespace(submit=self.submit),
             leaders=self.leaders,
+            clock=SimpleNamespace(now_ms=count(0, 1000).__next__),
             wall_time_ms=lambda: self.now_ms,
             time=SimpleNamespace(passed_ms=lambda: self.now_ms),
             settings={KEEP_DELETED: KEEP_MS},
@@ -84,6 +86,18 @@ async def test_partitions_whose_replicas_are_gone_are_named() -> None:
     node.leaders.node_gone(2)
     assert (await node.topics.restore("b", ""))["without_leader"] == [0]
     assert (await node.topics.restore("a", "")) == {"topic": "a", "topic_id": topic_id(1).hex(), "partitions": 1, "without_leader": []}
+
+
+async def test_a_partition_that_is_electing_its_leader_is_not_named():
+    node = Node()
+    node.leaders.node_gone(2)
+    restoring = asyncio.create_task(node.topics.restore("b", ""))
+    while "b" not in node.replica.machine.image.topics:
+        await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert not restoring.done()
+    node.leaders.set(node.replica.machine.image.topics["b"].partitions[0].group_id, 2, 3, (3,))
+    assert (await restoring)["without_leader"] == []
 
 
 async def test_what_to_do_if_there_is_nothing_to_restore() -> None:
