@@ -11,6 +11,7 @@ from pathlib import Path
 
 __version__ = "0.5.0"
 __all__ = [
+    "GapError",
     "InvalidValueError",
     "Record",
     "Records",
@@ -28,7 +29,7 @@ __all__ = [
     "sql",
 ]
 _HOMES = {
-    **dict.fromkeys(("SqlError", "SqlWarning", "read_topic", "sql"), "_sql.api"),
+    **dict.fromkeys(("GapError", "SqlError", "SqlWarning", "read_topic", "sql"), "_sql.api"),
     **dict.fromkeys(("InvalidValueError", "Reject", "Retry", "SendError", "TopicError"), "_topics.errors"),
     **dict.fromkeys(("Running", "running"), "_topics.running"),
     "Record": "_topics.record",
@@ -38,6 +39,7 @@ _HOMES = {
 
 TYPE_CHECKING = False  # without the import of `typing`
 if TYPE_CHECKING:
+    from chronik._sql.api import GapError as GapError
     from chronik._sql.api import SqlError as SqlError
     from chronik._sql.api import SqlWarning as SqlWarning
     from chronik._sql.api import read_topic as read_topic

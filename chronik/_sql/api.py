@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from chronik._sql import extra
 from chronik._sql.connecting import PATIENCE_TIMEOUTS, connect, with_arguments
-from chronik._sql.errors import SqlError, SqlWarning
+from chronik._sql.errors import GapError, SqlError, SqlWarning
 from chronik._sql.link import PATIENCE_S, Link
+from chronik._sql.position import Position
 from chronik._sql.report import Report
 from chronik._sql.source import Source
 from chronik._sql.window import SAMPLE_RECORDS, Window
@@ -24,7 +25,9 @@ if TYPE_CHECKING:
     import pyarrow.compute as pc
     from duckdb import DuckDBPyRelation
 
-__all__ = ["SqlError", "SqlWarning", "read_topic", "run", "sql"]
+    from chronik._sql.topic_reader import TopicReader
+
+__all__ = ["GapError", "SqlError", "SqlWarning", "read_topic", "run", "sql"]
 TIMEOUT_S = 10.0
 
 Moment = str | int | datetime | timedelta
@@ -99,35 +102,49 @@ def read_topic(
     since: Moment | None = None,
     last: int | None = None,
     sample: int | None = SAMPLE_RECORDS,
+    after: str | None = None,
+    schema: pa.Schema | None = None,
     **connection: Unpack[Connection],
-) -> pa.RecordBatchReader:
+) -> TopicReader:
     """Read a topic as Arrow batches, one at a time: `polars.DataFrame(chronik.read_topic("orders", since="1h"))`.
 
-    The columns and the other arguments are those of `chronik.sql`. Raises SqlError, also while reading.
+    Returns a `pyarrow.RecordBatchReader` with the attribute `position`. The columns and the other arguments are those of `chronik.sql`.
+    Raises SqlError, also while reading.
 
     Args:
         columns: only these; the others are not converted.
         where: only rows that match, such as `pyarrow.compute.field("_partition") == 3`.
+        after: the `position` of an earlier reader. Only the records after it are read. Raises GapError if some of them are gone.
+        schema: the columns and their types, in place of inferred ones; for example the `schema` of an earlier reader.
     """
     _check_extra()
-    from chronik._sql.table import Table, explain_missing
+    import pyarrow as pa
 
-    window = Window(_moment_ms(since), last, sample)
+    from chronik._sql.table import Table, explain_missing
+    from chronik._sql.topic_reader import TopicReader, columns_for
+
+    if schema is not None and not isinstance(schema, pa.Schema):
+        raise TypeError(f"schema is a {type(schema).__name__}, but must be a pyarrow.Schema")
+    window = Window(_moment_ms(since), last, sample, None if after is None else Position.parse(after))
     source, patience_s = _connect(connection)
     try:
         topics = source.topics()
         if topic not in topics:
             raise explain_missing(source, topic, topics)
-        table = Table(Link(source, patience_s), Report(_warner(2)), topic, window)
+        table = Table(Link(source, patience_s), Report(_warner(2)), topic, window, schema)
+    except GapError as error:
+        raise GapError(f"{error}. To go on nevertheless, read without after=") from None
     except SqlError as error:
         raise _for_python(error) from None
-    names = [columns] if isinstance(columns, str) else columns
-    for name in names or ():
-        if name not in table.schema.names:
-            nearest = get_close_matches(name, table.schema.names, 1)
-            advice = f"did you mean {nearest[0]}?" if nearest else f"it has {', '.join(table.schema.names)}"
+    whole = table.schema if schema is None else schema
+    names = [columns] if isinstance(columns, str) else whole.names if columns is None else columns
+    for name in names:
+        if name not in whole.names:
+            nearest = get_close_matches(name, whole.names, 1)
+            advice = f"did you mean {nearest[0]}?" if nearest else f"it has {', '.join(whole.names)}"
             raise SqlError("query", f"topic {topic} has no column {name}; {advice}")
-    return table.reader(names, where)
+    own_names = columns_for(whole, table.schema)
+    return TopicReader(table, [own_names[name] for name in names], pa.schema(map(whole.field, names)), where)
 
 
 def _check_extra() -> None:

@@ -164,6 +164,8 @@ def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Pr
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
     if column == pa.float32() or types.is_decimal(column):
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
+    if types.is_temporal(column):
+        return _times_from_text(values, column)
     kind = _python_type(column)
     if column == pa.string() or set(map(type, values)) <= {kind, _NONE}:  # Arrow takes no other JSON value for a string
         try:
@@ -175,8 +177,23 @@ def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Pr
     return _one_by_one(values, column, lambda one: one if type(one) is kind else None)
 
 
+def _times_from_text(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Problems]:
+    """Only ISO 8601 fits, with a zone if the column has one. JSON does not say what a number means."""
+    try:
+        return pa.array(values, pa.string()).cast(column), {}
+    except _ARROW_ERRORS:
+        return _one_by_one(values, column, lambda one: _time_from_text(one, column))
+
+
+def _time_from_text(value: Any, column: pa.DataType) -> pa.Scalar | None:
+    try:
+        return pa.scalar(value, pa.string()).cast(column)
+    except _ARROW_ERRORS:
+        return None
+
+
 def _python_type(column: pa.DataType) -> type:
-    """The JSON values that a column takes as they are. None fits a time, because JSON does not say what a number or text means."""
+    """The JSON values that a column takes as they are."""
     if types.is_integer(column):
         return int
     if column in (pa.string(), pa.binary()):

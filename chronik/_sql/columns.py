@@ -39,6 +39,16 @@ class Converted(NamedTuple):
     errors: dict[int, str]
 
 
+def column_names(fields: Sequence[str]) -> list[str]:
+    """Those that the fields of a value get."""
+    return sql_names(fields, _RESERVED)
+
+
+def content_of(schema: pa.Schema) -> list[pa.Field]:
+    """The columns that have the value: `_value`, or one for each field."""
+    return [field for field in schema if field.name == "_value" or field.name not in _RESERVED]
+
+
 class Columns:
     """`schema` has the fields of the values if they are records or objects, and otherwise `_value`."""
 

@@ -23,5 +23,13 @@ class SqlError(Exception):
         return self.text
 
 
+class GapError(SqlError):
+    """A position cannot be continued: records were deleted, or the topic is not the one that was read. Its `kind` is "failed"."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__("failed", text)
+        self.args = (text,)
+
+
 class SqlWarning(UserWarning):
     """A result lacks something: records do not fit the columns of their topic, or could not be decoded."""

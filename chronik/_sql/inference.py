@@ -104,6 +104,10 @@ class Inference:
         note = f"the {self._part}s of {self._topic} are shown as bytes, although they seem to have a schema. Of the first: {self._failure}"
         return Form(pa.string() if self._is_text else pa.binary(), is_decoded=False, note=note if seems_framed else "")
 
+    def decoded_type(self) -> pa.DataType:
+        """The type of all that could be decoded, however little. It is NULL where no value was seen."""
+        return self._type_of(self._writers.align([*(self._declared() if self._decoded_framed else ()), *self._seen]))
+
     def _declared(self) -> list[Writer]:
         """The versions of the subject. Without them, the records of a version that the sample lacks report what is missing."""
         try:

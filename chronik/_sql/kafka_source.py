@@ -89,7 +89,8 @@ class KafkaSource:
             places = sorted((topic, one.partition_index) for one in found.partitions)
             starts = list_offsets(self._client, dict.fromkeys(places, EARLIEST))
             ends = list_offsets(self._client, dict.fromkeys(places, LATEST), READ_COMMITTED)
-        return Topic(topic, bytes(found.topic_id), tuple(Range(place[1], starts[place], ends[place]) for place in places))
+        ranges = tuple(Range(place[1], starts[place], ends[place]) for place in places)
+        return Topic(topic, bytes(found.topic_id), ranges, self._client.cluster_id or "")
 
     def offsets_at(self, topic: str, partitions: list[int], time_ms: int) -> dict[int, int]:
         with self._asking():

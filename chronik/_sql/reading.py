@@ -88,6 +88,8 @@ def _pieces(link: Link, topic: Topic, spans: Mapping[int, range], seek: Seek | N
 
 def spans_of(link: Link, topic: Topic, window: Window) -> Spans:
     """The offsets that contain the records of a window. Timestamps are not ordered, so they may contain older records, too."""
+    if window.after is not None:
+        return window.after.spans(topic)
     spans = {one.partition: range(one.log_start_offset, one.last_stable_offset) for one in topic.ranges}
     if window.since_ms is not None:
         spans = from_time(link, topic, spans, window.since_ms)

@@ -24,6 +24,7 @@ class Topic(Struct, frozen=True):
     name: str
     id: bytes
     ranges: tuple[Range, ...]
+    cluster_id: str = ""
 
 
 class Piece(Struct, frozen=True):

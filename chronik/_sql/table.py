@@ -11,8 +11,8 @@ import pyarrow.acero  # filters import it at their first use, when a confined pr
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
-from chronik._sql import reading
-from chronik._sql.columns import POSITION, Columns
+from chronik._sql import fixing, reading
+from chronik._sql.columns import POSITION, Columns, content_of
 from chronik._sql.errors import SqlError
 from chronik._sql.inference import Inference
 from chronik._sql.link import Link
@@ -20,7 +20,7 @@ from chronik._sql.pruning import Filter
 from chronik._sql.records import BatchError, Records
 from chronik._sql.report import Misfits, Report
 from chronik._sql.sampling import sample
-from chronik._sql.source import Source
+from chronik._sql.source import Source, Topic
 from chronik._sql.window import Window
 from chronik._sql.writers import Writers
 
@@ -28,7 +28,7 @@ from chronik._sql.writers import Writers
 class Table:
     """The constructor fixes the ends of the partitions and the columns, so every scan sees the same records. Everything raises SqlError."""
 
-    def __init__(self, link: Link, report: Report, name: str, window: Window) -> None:
+    def __init__(self, link: Link, report: Report, name: str, window: Window, fixed: pa.Schema | None = None) -> None:
         self.name = name
         self._link = link
         self._report = report
@@ -50,11 +50,21 @@ class Table:
             window.sample is None or sum(one.last_stable_offset - one.log_start_offset for one in self._topic.ranges) <= window.sample
         )
         forms = keys.form(), values.form()
+        if fixed is not None:
+            forms = fixing.key_form(fixed, forms[0]), fixing.value_form(content_of(fixed), forms[1])
         for form in forms:
             if form.note:
                 report.note(form.note)
         self._columns = Columns(writers, *forms)
         self.schema = self._columns.schema
+
+    @property
+    def topic(self) -> Topic:
+        return self._topic
+
+    @property
+    def spans(self) -> reading.Spans:
+        return self._spans
 
     def reader(self, names: Sequence[str] | None = None, condition: pc.Expression | None = None) -> pa.RecordBatchReader:
         """The rows that match `condition`, each partition in its order. Reads only when a batch is asked for."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from chronik._sql.errors import SqlError
+from chronik._sql.position import Position
 
 SAMPLE_RECORDS = 4000
 
@@ -13,14 +14,17 @@ SAMPLE_RECORDS = 4000
 class Window:
     """`since_ms`: only records with at least this timestamp. `last`: only so many of the newest records; with `since_ms`, of those.
 
-    `sample`: about so many records determine the columns of a topic; None: all.
+    `sample`: about so many records determine the columns of a topic; None: all. `after`: only the records from this position on.
     """
 
     since_ms: int | None = None
     last: int | None = None
     sample: int | None = SAMPLE_RECORDS
+    after: Position | None = None
 
     def __post_init__(self) -> None:
+        if self.after is not None and (self.since_ms is not None or self.last is not None):
+            raise SqlError("query", "after continues a read exactly, so it takes neither since nor last; give these only to the first read")
         if self.last is not None and not (isinstance(self.last, int) and self.last >= 0):
             raise SqlError("query", f"last is {self.last!r}, but must be a number of records")
         if self.sample is not None and not (isinstance(self.sample, int) and self.sample >= 1):
