@@ -24,6 +24,8 @@ class Partition:
     def __init__(self):
         self.start = 0
         self.end = 0
+        self.hidden = 0
+        """Offsets behind `end`, which wait for a transaction."""
         self.batches = []
         """(next offset, bytes, records); aborted batches have neither."""
 
@@ -109,7 +111,11 @@ class MemorySource:
     def describe(self, topic):
         if topic not in self.partitions:
             raise SqlError("not_found", "no such topic")
-        return Topic(topic, self.ids[topic], tuple(Range(number, one.start, one.end) for number, one in enumerate(self.partitions[topic])))
+        return Topic(
+            topic,
+            self.ids[topic],
+            tuple(Range(number, one.start, one.end, one.end + one.hidden) for number, one in enumerate(self.partitions[topic])),
+        )
 
     def offsets_at(self, topic, partitions, time_ms):
         logs = self.partitions[topic]

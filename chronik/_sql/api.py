@@ -58,17 +58,17 @@ def sql(
     tables: Mapping[str, Any] = {},
     **connection: Unpack[Connection],
 ) -> DuckDBPyRelation:
-    """Query topics as tables: `chronik.sql("select status, count(*) from orders group by 1").df()`.
+    """Query topics as tables: `chronik.sql("select status, count(*) from orders group by 1").fetchall()`.
 
     Returns a DuckDB relation. It reads each time it is used, and always the committed records up to
-    the ends that the topics have now. Records that do not fit the columns give a SqlWarning. Raises SqlError; the relation raises DuckDB's errors.
+    the ends that the topics have now. A result that lacks records or values gives a SqlWarning. Raises SqlError; the relation raises DuckDB's errors.
 
     Args:
         params: a list for the `?` of the query, or a dict for its `$names`.
         since: only records from this time on: "1h", an ISO time, a datetime, a timedelta (ago), or ms since 1970.
         last: only so many of the newest records of each topic.
         sample: so many records determine the columns of JSON without a schema; None: all.
-        tables: further tables by name, such as DataFrames.
+        tables: further tables by name, such as DataFrames and other results.
         connection: bootstrap_servers, registry, user, password, sasl_mechanism, tls_ca, tls_cert, command_config, context, timeout (seconds).
     """
     _check_extra()
@@ -83,13 +83,16 @@ def run(
     """Called directly by the function that the user has called."""
     _check_extra()
     from chronik._sql.engine import Engine
+    from chronik._sql.relation import as_result
 
     engine = Engine(source, window, patience_s=patience_s, warn=_warner(3))
     try:
         with engine.running():
             for name, table in tables.items():
                 engine.add_table(name, table)
-            return engine.sql(query, params)  # type: ignore[return-value]  # as in DuckDB, whose users should not have to test for None
+            relation = engine.sql(query, params)
+            # None as in DuckDB, whose users should not have to test for it
+            return None if relation is None else as_result(engine.connection, relation)  # type: ignore[return-value]
     except SqlError as error:
         raise _for_python(error) from None
 

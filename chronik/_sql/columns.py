@@ -18,7 +18,7 @@ from chronik._sql.decoding import Group, Part, decode, maybe_json_lines, split_b
 from chronik._sql.inference import Form
 from chronik._sql.json_values import are_rows, columns_of
 from chronik._sql.records import Records, read_headers
-from chronik._sql.types import TIME_MS_MAX, TIMESTAMP_MS, for_sql, sql_names
+from chronik._sql.types import TIME_MS_MAX, TIMESTAMP_MS, for_sql, renamed_fields, sql_names
 from chronik._sql.writers import Writers
 
 HEADERS = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))
@@ -50,7 +50,10 @@ def content_of(schema: pa.Schema) -> list[pa.Field]:
 
 
 class Columns:
-    """`schema` has the fields of the values if they are records or objects, and otherwise `_value`."""
+    """`schema` has the fields of the values if they are records or objects, and otherwise `_value`.
+
+    `renamed`: by its path in SQL, the name in the data of each field that has another.
+    """
 
     def __init__(self, writers: Writers, key: Form, value: Form) -> None:
         self._writers = writers
@@ -61,6 +64,10 @@ class Columns:
             self._fields = dict(zip(sql_names(value.type.names, _RESERVED), value.type, strict=True))
         content = {name: for_sql(field.type) for name, field in self._fields.items()} or {"_value": for_sql(value.type)}
         self.schema = pa.schema({**POSITION, "_key": for_sql(key.type), **content, **_TRAILING})
+        self.renamed: dict[tuple[str, ...], str] = {(name,): field.name for name, field in self._fields.items() if name != field.name}
+        kinds = {name: field.type for name, field in self._fields.items()} or {"_value": value.type}
+        for name, kind in {"_key": key.type, **kinds}.items():
+            self.renamed.update(renamed_fields((name,), kind))
 
     def convert(self, records: Records, names: Sequence[str]) -> Converted:
         """`_error` and `_raw` need all other columns. Raises BatchError for damaged headers."""

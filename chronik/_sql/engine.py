@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import re
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import uuid4
 
 import duckdb
 
 from chronik._sql.errors import SqlError
 from chronik._sql.link import PATIENCE_S, Link
-from chronik._sql.names import Name, split_statements, table_names
+from chronik._sql.names import Mention, Name, defines, mentions, split_statements, table_names
+from chronik._sql.pitfalls import Pitfalls
+from chronik._sql.relation import adopt
 from chronik._sql.report import Misfits, Report
 from chronik._sql.source import Source
 from chronik._sql.table import Dataset, Table, explain_missing
@@ -37,8 +40,20 @@ create macro latest(topic) as table
 """
 """`latest`: offsets order the records of a partition. Only if a key is in several, as after adding partitions, does time decide."""
 _SHOW_TOPICS = re.compile(r"\s*show\s+(tables|topics)\s*;?\s*", re.IGNORECASE)
-_DEFINITION = re.compile(r"\s*create\s+(or\s+replace\s+)?(temp\w*\s+)?(recursive\s+)?(view|macro|function)\b", re.IGNORECASE)
+_DEFINITION = re.compile(r"\s*(prepare|create\s+(or\s+replace\s+)?(temp\w*\s+)?(recursive\s+)?(view|macro|function))\b", re.IGNORECASE)
+_MAY_ADD_TABLES = re.compile(r"\s*(create|alter|use|import)\b", re.IGNORECASE)
+_OWN_TABLES = """
+select table_name, concat_ws('.', table_catalog, table_schema, table_name) from information_schema.tables
+where table_catalog = current_database() and table_schema = current_schema()
+"""
 _QUERY_ERRORS = (duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError)
+
+
+class _Use(NamedTuple):
+    """A topic in a statement. `is_latest`: as the argument of `latest`."""
+
+    topic: str
+    is_latest: bool
 
 
 class Engine:
@@ -63,14 +78,18 @@ class Engine:
         self.connection.execute(_SETUP)
         self._views: set[str] = set()
         self._added: set[str] = set()
-        self._in_definitions: set[str] = set()
-        """Topics that the user's views and macros read. Each statement gets their current ends."""
+        self._in_definitions: dict[str, _Use] = {}
+        """Topics that the user's views and macros read, by the names of our views. Each statement gets their current ends."""
+        self._defined_mentions: list[Mention] = []
+        self._may_have_tables = False
         self._begin()
 
     def _begin(self) -> None:
         self._report = Report(self._warn)
         self._names: list[str] | None = None
-        self._tables: dict[str, Table] = {}
+        self._tables: dict[tuple[str, Window], Table] = {}
+        self._mentions = list(self._defined_mentions)
+        self._pitfalls: list[Pitfalls] = []
         self._failures: dict[str, SqlError | None] = {}
         """Names that gave no table: the error of a topic, or None. It matters only if DuckDB then misses that table."""
 
@@ -102,22 +121,61 @@ class Engine:
         if _SHOW_TOPICS.fullmatch(statement):
             return f"select unnest([{', '.join(map(_string, self.topics()))}]::varchar[]) as name"
         data = statement.encode()
-        views = {topic.lower(): topic for topic in self._in_definitions}
+        views = dict(self._in_definitions)
+        uses = []
         parts = []
         end = 0
         for name in table_names(data):
             topic = self._topic_of(name.text)
+            is_latest = name.is_argument and topic is not None and not defines(statement, name.text)
+            if name.is_argument and not is_latest and _is_limited(self.window):
+                self._report.note(f"since and last also limit the topics behind latest({name.text}); only latest(TOPIC) reads a whole topic")
             if topic is not None:
-                parts += [data[end : name.start], _spelled(name, _view_name(topic, views)).encode()]
+                uses.append(_Use(topic, is_latest))
+                parts += [data[end : name.start], _spelled(name, _view_name(uses[-1], views)).encode()]
                 end = name.end
-        if _DEFINITION.match(statement):
-            self._in_definitions.update(views.values())
+                self._note_hidden(topic, is_string=data[name.start] == ord("'"))
+        named = mentions(data)
+        self._mentions += named
         self._register(views)
+        self._note_cuts(uses, views, named)
+        if _DEFINITION.match(statement):
+            self._in_definitions = views
+            self._defined_mentions += named
+        self._may_have_tables |= _MAY_ADD_TABLES.match(statement) is not None
         return b"".join([*parts, data[end:]]).decode()
 
+    def _note_hidden(self, topic: str, is_string: bool) -> None:
+        """A topic has precedence over a file or a table of its name."""
+        if is_string and os.path.isfile(topic):
+            self._report.note(f"'{topic}' is the topic of that name; for the file, write './{topic}'")
+        for table, full_name in self.connection.sql(_OWN_TABLES).fetchall() if self._may_have_tables else ():
+            if table.lower() == topic.lower():
+                self._report.note(f"{topic} is the topic of that name; for your table or view, write {full_name}")
+
+    def _window_of(self, use: _Use, views: Mapping[str, _Use]) -> Window:
+        """Beside other topics, `latest` is for looking up keys, whose records may be of any age."""
+        is_lookup = use.is_latest and not all(one.is_latest for one in views.values())
+        return Window(sample=self.window.sample) if is_lookup else self.window
+
+    def _note_cuts(self, uses: list[_Use], views: Mapping[str, _Use], named: list[Mention]) -> None:
+        """Report where the window takes records from more than the one list of events that a user has in mind."""
+        limited = [use for use in uses if use.topic not in self._failures and self._window_of(use, views) == self.window]
+        unions = sum(one.text.lower() == "union" for one in named)
+        cut = [use for use in limited if self.table(use.topic).is_cut]
+        for topic in dict.fromkeys(use.topic for use in cut if use.is_latest):
+            self._report.note(f"since or last limits latest({topic}), so it lacks the keys that have only older records")
+        topics = dict.fromkeys(use.topic for use in cut if not use.is_latest)
+        if topics and len(limited) > 1 + unions:
+            self._report.note(
+                f"since or last limits each topic of the query, so older records of {' and '.join(topics)} are not matched. "
+                "To limit only one, write `where _timestamp > …`, or look keys up in latest(TOPIC), which is read whole"
+            )
+
     def add_table(self, name: str, table: object) -> None:
-        """A DataFrame or an Arrow table. It hides a topic of that name."""
-        self.connection.register(name, table)
+        """A DataFrame, an Arrow table or a relation. It hides a topic of that name."""
+        is_relation = isinstance(table, duckdb.DuckDBPyRelation)
+        self.connection.register(name, adopt(self.connection, table) if is_relation else table)  # type: ignore[arg-type]
         self._added.add(name.lower())
 
     def _topic_of(self, name: str) -> str | None:
@@ -132,20 +190,21 @@ class Engine:
         self._failures[name] = None
         return None
 
-    def _register(self, views: Mapping[str, str]) -> None:
+    def _register(self, views: Mapping[str, _Use]) -> None:
         for view in self._views:
             self.connection.unregister(view)
         self._views.clear()
-        for folded, topic in views.items():
+        for view, use in views.items():
             try:
-                table = self.table(topic)
+                table = self.table(use.topic, self._window_of(use, views))
             except SqlError as error:
                 if error.kind not in ("denied", "not_found"):
                     raise
-                self._failures[topic] = error
+                self._failures[use.topic] = error
                 continue
-            view = topic + folded[len(topic) :]
-            self.connection.register(view, Dataset(table))
+            pitfalls = Pitfalls(table, self._mentions, self._report.note, use.is_latest)
+            self._pitfalls.append(pitfalls)
+            self.connection.register(view, Dataset(table, pitfalls.watch))
             self._views.add(view)
 
     def topics(self) -> list[str]:
@@ -153,11 +212,12 @@ class Engine:
             self._names = self._link.once(self._link.source.topics)
         return self._names
 
-    def table(self, topic: str) -> Table:
+    def table(self, topic: str, window: Window | None = None) -> Table:
         """The same one until the next query begins."""
-        if topic not in self._tables:
-            self._tables[topic] = Table(self._link, self._report, topic, self.window)
-        return self._tables[topic]
+        key = topic, window or self.window
+        if key not in self._tables:
+            self._tables[key] = Table(self._link, self._report, *key)
+        return self._tables[key]
 
     def columns(self, topic: str) -> list[tuple[str, str]]:
         """Names and SQL types. Reads a sample."""
@@ -200,12 +260,17 @@ class Engine:
         missing = self._missing_table(error)
         if missing is not None:
             return self._failures[missing] or self._link.once(explain_missing, self._link.source, missing, self.topics())
-        if isinstance(error, duckdb.BinderException) and re.search(r"not found in FROM|does not have a column|not find key", text):
-            text = "\n".join([text, *self._report.notes(), *self._origins_of_columns()])
+        if isinstance(error, duckdb.BinderException | duckdb.ConversionException):
+            hints = [hint for one in self._pitfalls for hint in one.hints()]
+            origins = self._origins_of_columns() if isinstance(error, duckdb.BinderException) else ()
+            text = "\n".join(dict.fromkeys([text, *self._report.notes(), *hints, *origins]))
         return SqlError("query" if isinstance(error, _QUERY_ERRORS) else "failed", text)
 
     def _missing_table(self, error: Exception) -> str | None:
-        """DuckDB takes a name with an ending such as .json for a file, and a name with a dash for a mistake of syntax."""
+        """DuckDB takes a name with an ending such as .json for a file, and a name with a dash for a mistake of syntax.
+
+        This only improves a message. If DuckDB's texts change, the user gets DuckDB's error.
+        """
         text = str(error)
         for name in self._failures:
             is_table = re.search(rf'Table with name "?{re.escape(name)}"? does not exist', text) is not None
@@ -223,11 +288,16 @@ class Engine:
                 yield f"The columns of {table.name} come from a sample of {table.sampled} records. To look at all: --sample all, or sample=None."
 
 
-def _view_name(topic: str, views: dict[str, str]) -> str:
-    """Add a topic to `views`, which are in lower case. Topics that differ only in case need different ones."""
-    view = topic
-    while views.setdefault(view.lower(), topic) != topic:
+def _is_limited(window: Window) -> bool:
+    return window.since_ms is not None or window.last is not None
+
+
+def _view_name(use: _Use, views: dict[str, _Use]) -> str:
+    """Add a use to `views`. Topics that differ only in case need different ones."""
+    view = f"latest({use.topic})" if use.is_latest else use.topic
+    while any(name.lower() == view.lower() and other != use for name, other in views.items()):
         view += "'"
+    views[view] = use
     return view
 
 

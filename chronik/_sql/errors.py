@@ -32,4 +32,4 @@ class GapError(SqlError):
 
 
 class SqlWarning(UserWarning):
-    """A result lacks something: records do not fit the columns of their topic, or could not be decoded."""
+    """A result lacks something: records do not fit their columns or are left out, or a column is not what the query takes it for."""

@@ -84,21 +84,22 @@ class KafkaSource:
             return sorted(one.name for one in self._client.metadata().topics if one.name)
 
     def describe(self, topic: str) -> Topic:
-        with self._asking():
+        with self._asking(topic):
             found = self._client.topic(topic)
             places = sorted((topic, one.partition_index) for one in found.partitions)
             starts = list_offsets(self._client, dict.fromkeys(places, EARLIEST))
+            written = list_offsets(self._client, dict.fromkeys(places, LATEST))  # first, so that only a transaction makes it the greater
             ends = list_offsets(self._client, dict.fromkeys(places, LATEST), READ_COMMITTED)
-        ranges = tuple(Range(place[1], starts[place], ends[place]) for place in places)
+        ranges = tuple(Range(place[1], starts[place], ends[place], written[place]) for place in places)
         return Topic(topic, bytes(found.topic_id), ranges, self._client.cluster_id or "")
 
     def offsets_at(self, topic: str, partitions: list[int], time_ms: int) -> dict[int, int]:
-        with self._asking():
+        with self._asking(topic):
             found = list_offsets(self._client, {(topic, number): time_ms for number in partitions}, READ_COMMITTED)
         return {number: offset for (_, number), offset in found.items()}
 
     def fetch(self, topic: str, topic_id: bytes, offsets: dict[int, int], bytes_max: int) -> Fetched:
-        with self._asking():
+        with self._asking(topic):
             return self._client.attempt(lambda: self._fetch(topic, topic_id, offsets, bytes_max))
 
     def _fetch(self, topic: str, topic_id: bytes, offsets: dict[int, int], bytes_max: int) -> Fetched:
@@ -121,12 +122,15 @@ class KafkaSource:
         return found
 
     @contextmanager
-    def _asking(self) -> Iterator[None]:
+    def _asking(self, topic: str = "") -> Iterator[None]:
         """Translates the client's errors."""
         try:
             yield
         except ClientError as error:
-            raise SqlError(_kind(error), error.advised(self._advice)) from None
+            advice = self._advice
+            if topic and isinstance(error, RefusedError) and error.code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                advice = {**advice, Cause.DENIED: f"a query needs the right READ on topic {topic}; ask an administrator for it"}
+            raise SqlError(_kind(error), error.advised(advice)) from None
 
     # -- schemas --------------------------------------------------------------------------------------------------
 

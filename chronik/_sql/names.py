@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import duckdb
 
@@ -16,12 +16,17 @@ _BEFORE_TABLE = frozenset({b"from", b"join"})
 _STATEMENTS = frozenset({b"describe", b"desc", b"summarize", b"pivot", b"unpivot", b"table", b"copy", b"show"})
 """These are followed by a table if they begin a query."""
 _QUERIES = frozenset({b"select", b"from", b"with", b"values", b"lateral", *_STATEMENTS})
-_AFTER_FROM = frozenset(b"select where group having order limit offset window qualify union except intersect returning set into".split())
+_AFTER_FROM = frozenset(b"select where group having order limit offset window qualify union except intersect returning set into values".split())
 _FUNCTIONS_WITH_FROM = frozenset({b"extract", b"substring", b"trim", b"overlay"})
 _TABLE_MACROS = frozenset({b"latest"})
 _WORD = re.compile(rb"\w+|.", re.DOTALL)
 _QUOTED = re.compile(rb""""([\w.-]+)"(?![".])|'([\w.-]+)'(?!')""")
 _BARE = re.compile(rb"(?:[\w.]|-(?!-))++(?![\x80-\xff\"$]|\s*\()")
+_IDENTIFIER = re.compile(rb'"((?:[^"]|"")+)"|([\w$\x80-\xff]+)')
+_JSON_OPERATOR = re.compile(rb"(\s*\[[^][']*\])*\s*(->|::\s*json\b|is\s+(not\s+)?null\b)", re.IGNORECASE)
+_PART = re.compile(rb"\s*(\.|\[\s*')")
+_WIDE_SPACE = re.compile(r"[^\S\x00-\x7f]|[\u200b\ufeff]")
+_TO_ASCII = bytes(range(128)) + b"z" * 128
 
 
 class Name(NamedTuple):
@@ -33,6 +38,14 @@ class Name(NamedTuple):
     is_argument: bool
 
 
+class Mention(NamedTuple):
+    """A word that can be a column. `use`: by an operator or function that is right for JSON, to take a part of it, or any other."""
+
+    text: str
+    is_quoted: bool
+    use: Literal["json", "part", "other"]
+
+
 @dataclass(slots=True)
 class _Level:
     """The text between two parentheses. `opener`: the word before them."""
@@ -42,6 +55,7 @@ class _Level:
 
 
 def table_names(statement: bytes) -> list[Name]:
+    statement = _with_plain_spaces(statement)
     found = []
     levels = [_Level()]
     previous = b"("
@@ -81,10 +95,43 @@ def _follow(level: _Level, previous: bytes, word: bytes, expected_table: bool) -
     return (word == b"," and level.in_from) or (word in _STATEMENTS and begins_query)
 
 
-def _tokens(statement: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the position and the first word or character of each token, in lower case."""
+def mentions(statement: bytes) -> list[Mention]:
+    statement = _with_plain_spaces(statement)
+    found = []
+    openers = [b""]
     previous = b""
-    for start, kind in duckdb.tokenize(statement.decode()):
+    for start, word in _tokens(statement):
+        name = _IDENTIFIER.match(statement, start)
+        if word == b"(":
+            openers.append(previous)
+        elif word == b")":
+            openers = openers[:-1] or [b""]
+        elif name is not None and previous != b"as":
+            is_json = openers[-1].startswith((b"json", b"from_json")) or _JSON_OPERATOR.match(statement, name.end())
+            text = (name[1] or name[2]).decode().replace('""', '"')
+            found.append(Mention(text, bool(name[1]), "json" if is_json else "part" if _PART.match(statement, name.end()) else "other"))
+        previous = word
+    return found
+
+
+def defines(statement: str, name: str) -> bool:
+    """Whether a WITH of the statement defines `name`."""
+    return re.search(rf'(?<![\w.-]){re.escape(name)}"?\s*(\([^()]*\)\s*)?\bas\s*(not\s+)?(materialized\s*)?\(', statement, re.IGNORECASE) is not None
+
+
+def _with_plain_spaces(statement: bytes) -> bytes:
+    """Text from a web page has spaces that are not ASCII. All positions stay the same."""
+    return _WIDE_SPACE.sub(lambda space: " " * len(space[0].encode()), statement.decode()).encode()
+
+
+def _tokens(statement: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the position and the first word or character of each token, in lower case.
+
+    DuckDB gets ASCII, so it does not matter whether it counts bytes or characters.
+    """
+    previous = b""
+    statement = _with_plain_spaces(statement)
+    for start, kind in duckdb.tokenize(statement.translate(_TO_ASCII).decode()):
         found = _WORD.match(statement, start)
         if found is None or kind == duckdb.token_type.comment:
             continue

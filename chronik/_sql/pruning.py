@@ -57,10 +57,16 @@ class Filter:
 
 
 def _columns_of(expression: pc.Expression, schema: pa.Schema) -> set[str]:
-    """A name in the text of the expression may be a constant. It is a column if the expression cannot be bound without it."""
-    text = str(expression)
-    named = [one for one in schema if one.name in text]
-    return {one.name for one in named if not _can_bind(expression, pa.schema(other for other in named if other is not one))}
+    """The columns without which the expression cannot be bound, by halving. All of them if it cannot be bound at all."""
+    fields = list(schema)
+
+    def needed(start: int, end: int) -> set[str]:
+        if _can_bind(expression, pa.schema(fields[:start] + fields[end:])):
+            return set()
+        middle = (start + end) // 2
+        return {fields[start].name} if middle == start else needed(start, middle) | needed(middle, end)
+
+    return needed(0, len(fields))
 
 
 def _can_bind(expression: pc.Expression, schema: pa.Schema) -> bool:

@@ -18,14 +18,14 @@ class Misfits(NamedTuple):
 
 
 class Report:
-    """Scans write it from any thread. `warn` gets each note, and the first misfit of each topic, at once."""
+    """Scans write it from any thread. `warn` gets each note, and the first misfit of each scan, at once."""
 
     def __init__(self, warn: Callable[[str], None] | None = None) -> None:
         self.failure: SqlError | None = None
         self.has_hidden_misfits = False
         self._warn = warn
         self._lock = threading.Lock()
-        self._notes: list[str] = []
+        self._notes: dict[str, None] = {}
         self._misfits: dict[str, Misfits] = {}
 
     def fail(self, error: SqlError) -> None:
@@ -34,18 +34,18 @@ class Report:
 
     def note(self, text: str) -> None:
         with self._lock:
-            self._notes.append(text)
+            self._notes[text] = None
         if self._warn is not None:
             self._warn(text)
 
-    def count(self, misfits: Misfits, is_hidden: bool) -> None:
+    def count(self, misfits: Misfits, is_hidden: bool, is_first: bool) -> None:
         """`misfits`: all of one scan so far. A query may scan a topic several times; the scan with the most counts."""
         with self._lock:
             self.has_hidden_misfits |= is_hidden
             before = self._misfits.get(misfits.topic)
             if before is None or misfits.count > before.count:
                 self._misfits[misfits.topic] = misfits
-        if before is None and self._warn is not None:
+        if is_first and self._warn is not None:
             self._warn(f"records of {misfits.topic} do not fit its columns. {_details(misfits)}")
 
     def misfits(self) -> list[Misfits]:

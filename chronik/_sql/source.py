@@ -11,11 +11,12 @@ from msgspec import Struct
 
 
 class Range(Struct, frozen=True):
-    """The offsets of one partition that a read_committed consumer can read."""
+    """The offsets of one partition that a read_committed consumer can read. Those up to `high_watermark` wait for an open transaction."""
 
     partition: int
     log_start_offset: int
     last_stable_offset: int
+    high_watermark: int = 0
 
 
 class Topic(Struct, frozen=True):

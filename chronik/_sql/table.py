@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from difflib import get_close_matches
 from typing import Any
 
@@ -10,6 +11,7 @@ import pyarrow as pa
 import pyarrow.acero  # filters import it at their first use, when a confined process can no longer
 import pyarrow.compute as pc
 import pyarrow.dataset as ds
+from pyarrow.fs import LocalFileSystem
 
 from chronik._sql import fixing, reading
 from chronik._sql.columns import POSITION, Columns, content_of
@@ -24,6 +26,15 @@ from chronik._sql.source import Source, Topic
 from chronik._sql.window import Window
 from chronik._sql.writers import Writers
 
+TRANSACTION_WAIT_S = 1.0
+TRANSACTION_POLL_S = 0.05
+AHEAD_MS_MAX = 60_000
+_NO_FILE = "/dev/null/this DuckDB scans tables in a way that Chronik does not support; upgrade Chronik, or downgrade DuckDB"
+"""Arrow's error quotes the name."""
+
+Watch = Callable[[Sequence[str]], Callable[[pa.RecordBatch], None]]
+"""Gets the columns of a scan when it begins, and returns a function that gets its batches before they are filtered."""
+
 
 class Table:
     """The constructor fixes the ends of the partitions and the columns, so every scan sees the same records. Everything raises SqlError."""
@@ -33,8 +44,11 @@ class Table:
         self._link = link
         self._report = report
         self._window = window
-        self._topic = link.patiently(link.source.describe, name)
+        self._topic = _describe(link, report, name)
         self._spans = reading.spans_of(link, self._topic, window)
+        self.is_cut = sum(map(len, self._spans.values())) < sum(one.last_stable_offset - one.log_start_offset for one in self._topic.ranges)
+        if (window.since_ms or 0) > 1000 * time.time() + AHEAD_MS_MAX:
+            report.note("since is in the future; check its date, time zone and unit")
         writers = Writers(link)
         keys = Inference(writers, name, "key")
         values = Inference(writers, name, "value")
@@ -57,6 +71,7 @@ class Table:
                 report.note(form.note)
         self._columns = Columns(writers, *forms)
         self.schema = self._columns.schema
+        self.renamed = self._columns.renamed
 
     @property
     def topic(self) -> Topic:
@@ -66,38 +81,41 @@ class Table:
     def spans(self) -> reading.Spans:
         return self._spans
 
-    def reader(self, names: Sequence[str] | None = None, condition: pc.Expression | None = None) -> pa.RecordBatchReader:
+    def reader(self, names: Sequence[str] | None = None, condition: pc.Expression | None = None, watch: Watch | None = None) -> pa.RecordBatchReader:
         """The rows that match `condition`, each partition in its order. Reads only when a batch is asked for."""
         names = self.schema.names if names is None else list(names)
-        return pa.RecordBatchReader.from_batches(pa.schema(map(self.schema.field, names)), self._reporting(names, condition))
+        return pa.RecordBatchReader.from_batches(pa.schema(map(self.schema.field, names)), self._reporting(names, condition, watch))
 
-    def _reporting(self, names: list[str], condition: pc.Expression | None) -> Iterator[pa.RecordBatch]:
+    def _reporting(self, names: list[str], condition: pc.Expression | None, watch: Watch | None) -> Iterator[pa.RecordBatch]:
         """Arrow passes only the text of an error on to DuckDB, so the report keeps the error itself."""
         try:
             try:
-                yield from self._scan(names, None if condition is None else Filter(condition, self.schema))
+                yield from self._scan(names, None if condition is None else Filter(condition, self.schema), watch)
             except BatchError as error:
                 raise SqlError("failed", f"{self.name}: {error}") from None
         except SqlError as error:
             self._report.fail(error)
             raise error.with_traceback(None) from None
 
-    def _scan(self, names: list[str], condition: Filter | None) -> Iterator[pa.RecordBatch]:
+    def _scan(self, names: list[str], condition: Filter | None, watch: Watch | None) -> Iterator[pa.RecordBatch]:
         needed = list(dict.fromkeys([*names, *(condition.columns if condition else ())])) or ["_partition"]
         is_on_position = condition is not None and condition.columns <= POSITION.keys()
         may_filter_first = is_on_position and not set(needed) <= POSITION.keys()
         misfits = Misfits(self.name, 0, "")
+        inspect = None if watch is None else watch(needed)
         for records in self._read(condition):
             matching = self._matching(records, condition) if records and condition is not None and may_filter_first else None
             records = records if matching is None else matching
             if not records:
                 continue
             batch, errors = self._columns.convert(records, needed)
+            if inspect is not None:
+                inspect(batch)
             if errors:
                 row = min(errors)
                 first = misfits.first or f"partition {records.partitions[row]}, offset {records.offsets[row]}: {errors[row]}"
                 misfits = Misfits(self.name, misfits.count + len(errors), first)
-                self._report.count(misfits, is_hidden="_error" not in needed and "_raw" not in needed)
+                self._report.count(misfits, is_hidden="_error" not in needed and "_raw" not in needed, is_first=misfits.count == len(errors))
             batches = [batch] if condition is None or matching is not None else pa.table(batch).filter(condition.expression).to_batches()
             yield from (one.select(names) for one in batches if one.num_rows)
 
@@ -123,6 +141,27 @@ class Table:
         return records.take(rows.combine_chunks())
 
 
+def _describe(link: Link, report: Report, name: str) -> Topic:
+    """An open transaction hides all records behind its first. Most end within moments, so it is waited for; otherwise it is reported."""
+    topic: Topic = link.patiently(link.source.describe, name)
+    written = {one.partition: one.high_watermark for one in topic.ranges}
+    end_s = time.monotonic() + min(TRANSACTION_WAIT_S, link.patience_s)
+    while True:
+        held = [one for one in topic.ranges if one.last_stable_offset < written.get(one.partition, 0)]
+        if not held:
+            return topic
+        if time.monotonic() >= end_s:
+            break
+        link.stopped.wait(TRANSACTION_POLL_S)
+        topic = link.patiently(link.source.describe, name)
+    count = sum(written[one.partition] - one.last_stable_offset for one in held)
+    report.note(
+        f"an open transaction hides up to {count} of the newest records of {name}, also those of other producers. "
+        f"It begins at partition {held[0].partition}, offset {held[0].last_stable_offset}. Run the query again when it has ended"
+    )
+    return topic
+
+
 def explain_missing(source: Source, name: str, topics: list[str]) -> SqlError:
     """Why `name` is not among `topics`. A cluster does not list the topics that it refuses."""
     try:
@@ -136,18 +175,20 @@ def explain_missing(source: Source, name: str, topics: list[str]) -> SqlError:
     return SqlError("not_found", f"there is no topic {name}; {advice}")
 
 
-class Dataset(ds.Dataset):  # type: ignore[misc]
-    """DuckDB gives a dataset the columns and the filter of each scan, and uses nothing else. Arrow's own scanner would read ahead of a LIMIT."""
+class Dataset(ds.FileSystemDataset):  # type: ignore[misc]
+    """DuckDB gives `scanner` the columns and the filter of each scan. Arrow's own scanner would read ahead of a LIMIT.
 
-    def __init__(self, table: Table) -> None:
+    To Arrow it is a dataset of one file that does not exist. So a DuckDB that bypasses `scanner` gets an error, and not an empty table.
+    """
+
+    def __init__(self, table: Table, watch: Watch | None = None) -> None:
+        file_format = ds.IpcFileFormat()
+        super().__init__([file_format.make_fragment(_NO_FILE, LocalFileSystem())], table.schema, file_format)
         self._table = table
-
-    @property
-    def schema(self) -> pa.Schema:
-        return self._table.schema
+        self._watch = watch
 
     def scanner(self, columns: Sequence[str] | None = None, filter: pc.Expression | None = None) -> Any:
-        return _Scanner(self._table.reader(columns, filter))
+        return _Scanner(self._table.reader(columns, filter, self._watch))
 
 
 class _Scanner:

@@ -6,7 +6,7 @@ Until `for_sql`, the fields of structs have the names of the data.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import pyarrow as pa
 from pyarrow import types
@@ -89,6 +89,17 @@ def for_sql(kind: pa.DataType) -> pa.DataType:
     if types.is_list(kind):
         return pa.list_(for_sql(kind.value_type))
     return kind
+
+
+def renamed_fields(path: tuple[str, ...], kind: pa.DataType) -> Iterator[tuple[tuple[str, ...], str]]:
+    """The fields inside `kind` that `for_sql` renames: their path in SQL, which begins with `path`, and their name in the data."""
+    while types.is_list(kind) or types.is_map(kind):
+        kind = kind.item_type if types.is_map(kind) else kind.value_type
+    if types.is_struct(kind):
+        for name, field in zip(sql_names(kind.names), kind, strict=True):
+            if name != field.name:
+                yield (*path, name), field.name
+            yield from renamed_fields((*path, name), field.type)
 
 
 def sql_names(names: Sequence[str], reserved: Collection[str] = ()) -> list[str]:

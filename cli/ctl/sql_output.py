@@ -2,31 +2,28 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
-from itertools import chain, count
+from itertools import chain
 from typing import Any, TextIO
 
 from duckdb import DuckDBPyRelation
 from rich.cells import cell_len
 
+from chronik._sql.json_text import NUMBERS, distinct_names, json_object, json_text
 from cli.terminal import JSON, LINES, ONE_LINE, shown
 
 ROWS_PER_STEP = 2048
 """The first step determines the widths of a table."""
 PADDED_WIDTH_MAX = 80
 NULL = "NULL"
-_FLOATS = ("float", "double")
-_INTEGERS = {f"{sign}{size}" for sign in ("", "u") for size in ("tinyint", "smallint", "integer", "bigint", "hugeint")}
-_NUMBERS = {*_FLOATS, *_INTEGERS, "decimal"}
 
 
 def result_text(relation: DuckDBPyRelation, output_format: str, stream: TextIO, has_heading: bool) -> Iterator[str]:
     """Yield whole lines for `stream`. `has_heading`: also without rows."""
     if output_format == "json":
-        names = _distinct(relation.columns)
-        fields = [(name, _json(f"#{number}", kind, 0)) for number, (name, kind) in enumerate(zip(names, relation.types, strict=True), 1)]
-        yield from (_lines(step[0], stream, JSON) for step in _steps(relation, [_json_object(fields)]))
+        names = distinct_names(relation.columns)
+        fields = [(name, json_text(f"#{number}", kind)) for number, (name, kind) in enumerate(zip(names, relation.types, strict=True), 1)]
+        yield from (_lines(step[0], stream, JSON) for step in _steps(relation, [json_object(fields)]))
         return
     texts = [f"#{number}::varchar" for number in range(1, len(relation.columns) + 1)]
     steps = _steps(relation, [f"concat_ws(',', {', '.join(map(_csv, texts))})"] if output_format == "csv" else texts)
@@ -63,7 +60,7 @@ def _table(relation: DuckDBPyRelation, first: list[list[str | None]], rest: Iter
     """A value is never cut: a longer one shifts the rest of its line."""
     first = [[name, *column] for name, column in zip(relation.columns, first, strict=True)]
     widths = [min(max(cell_len(_cell(one)) for one in column), PADDED_WIDTH_MAX) for column in first]
-    are_numbers = [kind.id in _NUMBERS for kind in relation.types]
+    are_numbers = [kind.id in NUMBERS for kind in relation.types]
     for step in chain([first], rest):
         padded = [_padded(*column) for column in zip(step, widths, are_numbers, strict=True)]
         padded[-1] = padded[-1] if are_numbers[-1] else list(map(_cell, step[-1]))
@@ -92,49 +89,3 @@ def _csv(text: str) -> str:
 
 def _csv_name(name: str) -> str:
     return '"' + name.replace('"', '""') + '"' if any(one in name for one in '",\r\n') else name
-
-
-# -- JSON ---------------------------------------------------------------------------------------------------------
-
-
-def _json(value: str, kind: Any, depth: int) -> str:
-    """SQL for the JSON text of a value. DuckDB's to_json rounds the numbers of JSON inside a struct, and writes NaN without quotes."""
-    item = f"item_{depth}"
-    if str(kind) == "JSON":
-        text = f"regexp_replace({value}::varchar, '[\\r\\n]', ' ', 'g')"
-    elif kind.id in _FLOATS:
-        special = f"""case when isnan({value}) then '"NaN"' when {value} > 0 then '"Infinity"' when {value} < 0 then '"-Infinity"' end"""
-        text = f"case when isfinite({value}) then {value}::varchar else {special} end"
-    elif kind.id in _NUMBERS:
-        text = f"{value}::varchar"
-    elif kind.id == "blob":
-        text = f"""'"' || base64({value}) || '"'"""
-    elif kind.id == "struct" and all(name for name, _ in kind.children):
-        fields = [(name, _json(f"struct_extract_at({value}, {number})", one, depth)) for number, (name, one) in enumerate(kind.children, 1)]
-        text = f"case when {value} is not null then {_json_object(fields)} end"
-    elif kind.id in ("list", "array"):
-        text = f"'[' || array_to_string(list_transform({value}, lambda {item}: {_json(item, kind.children[0][1], depth + 1)}), ',') || ']'"
-    elif kind.id == "map":
-        pair = f"to_json({item}.key::varchar) || ':' || {_json(f'{item}.value', kind.children[1][1], depth + 1)}"
-        text = f"'{{' || array_to_string(list_transform(map_entries({value}), lambda {item}: {pair}), ',') || '}}'"
-    else:
-        text = f"to_json({value})::varchar"
-    return f"coalesce({text}, 'null')"
-
-
-def _distinct(names: Sequence[str]) -> list[str]:
-    """A join may have a name twice, and an object must not."""
-    found: dict[str, None] = {}
-    for name in names:
-        numbered = (f"{name}_{number}" for number in count(1))
-        found[next(one for one in numbered if one not in found and one not in names) if name in found else name] = None
-    return list(found)
-
-
-def _json_object(fields: Sequence[tuple[str, str]]) -> str:
-    pairs = [f"{_string(json.dumps(name, ensure_ascii=False) + ':')}, {value}" for name, value in fields]
-    return "concat('{', " + ", ',', ".join(pairs or ["''"]) + ", '}')"
-
-
-def _string(text: str) -> str:
-    return "'" + text.replace("'", "''") + "'"

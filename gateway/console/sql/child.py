@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
-from typing import NoReturn, cast
+from typing import Any, NoReturn, cast
 
 import duckdb
 import msgspec
@@ -26,6 +26,7 @@ from broker.io.helper import become_helper
 from chronik import _processes as processes
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError
+from chronik._sql.json_text import distinct_names, json_text
 from chronik._sql.source import Source
 from chronik._sql.window import Window
 from gateway.console.sql import sandbox
@@ -122,13 +123,13 @@ def _select(engine: Engine, order: Order) -> Result | Failure:
         return Failure("the console runs exactly one SELECT", "use kraft-ctl sql for other statements, and for a PIVOT without IN")
     relation = engine.connection.sql(statements[0])
     rows, cut = _rows_as_text(relation, order.limits)
-    columns = [Column(name, str(kind)) for name, kind in zip(_distinct(relation.columns), relation.types, strict=True)]
+    columns = [Column(name, str(kind)) for name, kind in zip(distinct_names(relation.columns), relation.types, strict=True)]
     return Result(columns, rows, cut, engine.warnings(), round(1000 * (time.monotonic() - started_s)))
 
 
 def _rows_as_text(relation: duckdb.DuckDBPyRelation, limits: Limits) -> tuple[list[list[str | None]], str]:
     """The rows within the limits, and why there are no more. DuckDB writes the texts, so no value passes through a type that rounds it."""
-    texts = relation.project(", ".join(f"#{number + 1}::VARCHAR" for number in range(len(relation.columns)))).limit(limits.rows + 1)
+    texts = relation.project(", ".join(_text_of(f"#{number}", kind) for number, kind in enumerate(relation.types, 1))).limit(limits.rows + 1)
     rows: list[list[str | None]] = []
     size_bytes = 0
     for row in _rows_of(texts):
@@ -141,20 +142,14 @@ def _rows_as_text(relation: duckdb.DuckDBPyRelation, limits: Limits) -> tuple[li
     return rows, ""
 
 
+def _text_of(column: str, kind: Any) -> str:
+    """SQL for the text of a cell. That of a nested value is JSON."""
+    if kind.id in ("struct", "list", "array", "map"):
+        return f"CASE WHEN {column} IS NOT NULL THEN {json_text(column, kind)} END"
+    return f"{column}::VARCHAR"
+
+
 def _rows_of(relation: duckdb.DuckDBPyRelation) -> Iterator[tuple[str | None, ...]]:
     """Unlike `iter_rows`, a reader does not compute the whole result first."""
     for batch in relation.to_arrow_reader(BATCH_ROWS):
         yield from zip(*(column.to_pylist() for column in batch.columns), strict=True)
-
-
-def _distinct(names: list[str]) -> list[str]:
-    """A join repeats names, but a JSON object cannot."""
-    found: dict[str, None] = {}
-    for name in names:
-        candidate = name
-        repeats = 0
-        while candidate in found:
-            repeats += 1
-            candidate = f"{name}_{repeats}"
-        found[candidate] = None
-    return list(found)

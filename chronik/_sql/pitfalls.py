@@ -1,0 +1,119 @@
+"""Warns of columns that can give a query another answer than its text suggests: JSON used as text or number, and names that SQL confuses.
+
+It compares the names in a query with the columns that a scan reads. It changes no result, so a name that is misjudged costs only a warning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import types
+
+from chronik._sql.names import Mention
+from chronik._sql.table import Table
+from chronik._sql.types import JSON
+
+
+class Place(NamedTuple):
+    """A column, or a field inside one."""
+
+    path: tuple[str, ...]
+    type: pa.DataType
+
+
+class Pitfalls:
+    """Those of one table in one query. `mentions` may grow until a scan begins. `is_latest`: the table is read by `latest`."""
+
+    def __init__(self, table: Table, mentions: Sequence[Mention], note: Callable[[str], None], is_latest: bool) -> None:
+        self._table = table
+        self._mentions = mentions
+        self._note = note
+        self._is_latest = is_latest
+
+    def watch(self, columns: Sequence[str]) -> Callable[[pa.RecordBatch], None]:
+        """Begin a scan of `columns`. Returns the function that must see its batches."""
+        is_whole_row = "_raw" in columns
+        places = [place for name in columns for place in _places((name,), self._table.schema.field(name).type)]
+        for text in self._confused_names(places):
+            self._note(text)
+        suspects = [place.path for place in places if place.type == JSON and self._may_be_misused(place.path, is_whole_row)]
+        keyless = 0
+
+        def inspect(batch: pa.RecordBatch) -> None:
+            nonlocal keyless
+            for path in list(suspects):
+                if self._is_misused(path, _values_at(batch[path[0]], path[1:])):
+                    suspects.remove(path)
+                    self._note(self._about_json(path))
+            if self._is_latest and keyless < 2:
+                keyless += batch["_key"].null_count
+                if keyless >= 2:
+                    self._note(f"{self._table.name} has records without a key; latest() takes them for one key, and keeps only the newest")
+
+        return inspect
+
+    def hints(self) -> list[str]:
+        """For a query that has failed, maybe before any scan."""
+        places = [place for field in self._table.schema for place in _places((field.name,), field.type)]
+        return [self._about_json(place.path) for place in places if place.type == JSON and self._may_be_misused(place.path, is_whole_row=True)]
+
+    def _of(self, name: str) -> list[Mention]:
+        return [one for one in self._mentions if one.text.lower() == name.lower()]
+
+    def _may_be_misused(self, path: tuple[str, ...], is_whole_row: bool) -> bool:
+        """A column that is read without being named is used by a method of a relation, or by `columns`."""
+        mentions = self._of(path[-1])
+        if not mentions:
+            return len(path) == 1 and not is_whole_row
+        return any(one.use != "json" for one in mentions)
+
+    def _is_misused(self, path: tuple[str, ...], values: pa.Array) -> bool:
+        """An object or array is no surprise, unless the query takes a part of it, which is JSON again."""
+        texts = values.storage.drop_null()
+        if any(one.use == "part" for one in self._of(path[-1])):
+            return len(texts) > 0
+        return bool(pc.match_substring_regex(texts, r"^[\[{]").false_count)
+
+    def _about_json(self, path: tuple[str, ...]) -> str:
+        name = ".".join(path)
+        return (
+            f"{name} of {self._table.name} has the type JSON, because no other is sure to hold all its values. Its texts keep their quotes, "
+            f"and its numbers are compared as text. Write ({name} ->> '$') for the text, or ({name} ->> 'field') for a field, and cast that"
+        )
+
+    def _confused_names(self, places: Sequence[Place]) -> Iterator[str]:
+        topic = self._table.name
+        paths = {place.path for place in places}
+        taken = {(*path[:-1], path[-1].lower()): path for path in paths}
+        for path, field in self._table.renamed.items():
+            other = taken.get((*path[:-1], field.lower()))
+            if other is not None and self._of(field) and not self._of(path[-1]):
+                yield (
+                    f"SQL cannot tell the field {field} of {topic} from the column {'.'.join(other)}, which the query reads. "
+                    f"The values of the field {field} are in the column {'.'.join(path)}"
+                )
+        if self._table.is_all_sampled:
+            return
+        spellings = {path[-1] for path in paths} | set(self._table.renamed.values())
+        for path in sorted(paths):
+            for text in {one.text for one in self._of(path[-1]) if one.is_quoted} - spellings:
+                yield f'SQL ignores case, so "{text}" reads the field {path[-1]} of {topic}. The sample has no field {text}'
+
+
+def _places(path: tuple[str, ...], kind: pa.DataType) -> Iterator[Place]:
+    """The items of a list or map have the path of their container."""
+    while types.is_list(kind) or types.is_map(kind):
+        kind = kind.item_type if types.is_map(kind) else kind.value_type
+    yield Place(path, kind)
+    if types.is_struct(kind):
+        for field in kind:
+            yield from _places((*path, field.name), field.type)
+
+
+def _values_at(values: pa.Array, path: tuple[str, ...]) -> pa.Array:
+    while types.is_list(values.type) or types.is_map(values.type):
+        values = values.items if types.is_map(values.type) else values.values
+    return _values_at(values.field(path[0]), path[1:]) if path else values
