@@ -17,8 +17,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from chronik._sql import json_values
-from chronik._sql.json_values import Literal, is_double, number_of
+from chronik._sql import far_times, json_values
+from chronik._sql.json_values import Literal, Moment, is_double, number_of
 from chronik._sql.types import DIGITS_MAX, JSON, NULL, TIME_MS_MAX, TIME_MS_MIN, for_sql, unify
 
 Problems = dict[int, str]
@@ -165,7 +165,7 @@ def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Pr
     if column == pa.float32() or types.is_decimal(column):
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
     if types.is_temporal(column):
-        return _times_from_text(values, column)
+        return _moments(values, column) if Moment in set(map(type, values)) else _times_from_text(values, column)
     kind = _python_type(column)
     if column == pa.string() or set(map(type, values)) <= {kind, _NONE}:  # Arrow takes no other JSON value for a string
         try:
@@ -175,6 +175,16 @@ def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Pr
     if kind is int:
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
     return _one_by_one(values, column, lambda one: one if type(one) is kind else None)
+
+
+def _moments(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Problems]:
+    """Each has the type that the schema of its record gave it."""
+    array, problems = _times_from_text([None if type(one) is Moment else one for one in values], column)
+    for own in {one.type for one in values if type(one) is Moment}:
+        part, found = _from_typed([one.number if type(one) is Moment and one.type == own else None for one in values], own, column)
+        array = pc.coalesce(array, part)
+        problems |= found
+    return array, problems
 
 
 def _times_from_text(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Problems]:
@@ -203,7 +213,7 @@ def _python_type(column: pa.DataType) -> type:
 
 def _exact_number(value: Any, column: pa.DataType) -> int | float | Decimal | None:
     """A JSON number as a value of a numeric column; None if the column cannot hold it."""
-    if type(value) not in (int, Literal):
+    if type(value) not in (int, Literal, Decimal):
         return None
     number = number_of(value)
     if types.is_floating(column):
@@ -223,6 +233,8 @@ def _exact_number(value: Any, column: pa.DataType) -> int | float | Decimal | No
 
 
 def _from_typed(values: Sequence[Any], own: pa.DataType, column: pa.DataType) -> tuple[pa.Array, Problems]:
+    if own == far_times.NANOSECONDS and column in (far_times.MICROSECONDS, pa.string()):
+        return _one_by_one(values, column, far_times.as_text if column == pa.string() else far_times.as_microseconds)
     if types.is_nested(own) or types.is_nested(column) or unify(own, column) == JSON:
         return _one_by_one(values, column, lambda _: None)
     try:

@@ -6,7 +6,7 @@ Dates and times stay numbers here. A union of several types is a struct with a f
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from decimal import Decimal
 from struct import Struct
 from struct import error as StructError
@@ -76,6 +76,19 @@ class AvroSchema:
     def with_unions(self, unions: frozenset[str]) -> AvroSchema:
         """Reads a single type at these places as a branch, so that its values are where those of a version with the union are."""
         return self if unions <= self.unions else AvroSchema(self._document, self._references, unions)
+
+    def type_names(self, bodies: Sequence[bytes]) -> list[str | None]:
+        """The full name of each value's type. That of a union is the name of its branch."""
+        if not isinstance(self._document, list):
+            return [_full_name_of(self._document)] * len(bodies)
+        read = _enum_reader([_full_name_of(one) for one in self._document])
+        names: list[str | None] = []
+        for body in bodies:
+            try:
+                names.append(read(body, 0)[0])
+            except (IndexError, ValueError):
+                names.append(None)
+        return names
 
     def decoder(self, wanted: Collection[str] | None) -> Callable[[bytes], Any]:
         """Avro has no way to skip a field without reading it."""
@@ -196,6 +209,12 @@ def _name_of(schema: Any) -> str:
     if isinstance(schema, str):
         return schema
     return str(schema["name"]) if schema["type"] in _NAMED else _name_of(schema["type"])
+
+
+def _full_name_of(schema: Any) -> str:
+    name = _name_of(schema)
+    has_namespace = isinstance(schema, dict) and schema["type"] in _NAMED and schema.get("namespace") and "." not in name
+    return f"{schema['namespace']}.{name}" if has_namespace else name
 
 
 def _maybe_decimal(schema: dict[str, Any], plain: Compiled) -> Compiled:

@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from chronik._sql import flat_avro
 from chronik._sql.arrays import Problems, convert, only_objects, own_type, unknown_fields
-from chronik._sql.decoding import Group, Part, decode, maybe_json_lines, split_by_schema
+from chronik._sql.decoding import Group, Part, decode, maybe_json_lines, schemas_of, split_by_schema
 from chronik._sql.inference import Form
 from chronik._sql.json_values import are_rows, columns_of
 from chronik._sql.records import Records, read_headers
@@ -26,7 +26,9 @@ RAW = pa.struct({"key": pa.binary(), "value": pa.binary()})
 POSITION = {"_partition": pa.int32(), "_offset": pa.int64(), "_timestamp": TIMESTAMP_MS}
 """These come first, because DuckDB asks for the first column if it needs none."""
 _TRAILING = {"_headers": HEADERS, "_tombstone": pa.bool_(), "_error": pa.string(), "_raw": RAW}
-_RESERVED = (*POSITION, "_key", "_value", *_TRAILING)
+OF_SCHEMA = {"_schema_id": pa.string(), "_schema_name": pa.string()}
+"""Only topics whose values have schemas have these. They come last, so the other columns have the same places in all topics."""
+_RESERVED = (*POSITION, "_key", "_value", *_TRAILING, *OF_SCHEMA)
 NO_TIMESTAMP = -1
 
 Arrays = dict[str, pa.Array]
@@ -63,7 +65,9 @@ class Columns:
         if pa.types.is_struct(value.type):
             self._fields = dict(zip(sql_names(value.type.names, _RESERVED), value.type, strict=True))
         content = {name: for_sql(field.type) for name, field in self._fields.items()} or {"_value": for_sql(value.type)}
-        self.schema = pa.schema({**POSITION, "_key": for_sql(key.type), **content, **_TRAILING})
+        usual = {**POSITION, "_key": for_sql(key.type), **content, **_TRAILING}
+        self._types = usual | OF_SCHEMA
+        self.schema = pa.schema(self._types if value.has_schemas else usual)
         self.renamed: dict[tuple[str, ...], str] = {(name,): field.name for name, field in self._fields.items() if name != field.name}
         kinds = {name: field.type for name, field in self._fields.items()} or {"_value": value.type}
         for name, kind in {"_key": key.type, **kinds}.items():
@@ -72,7 +76,7 @@ class Columns:
     def convert(self, records: Records, names: Sequence[str]) -> Converted:
         """`_error` and `_raw` need all other columns. Raises BatchError for damaged headers."""
         is_complete = "_error" in names or "_raw" in names
-        wanted = set(self.schema.names if is_complete else names)
+        wanted = set(self._types if is_complete else names)
         arrays: Arrays = {}
         problems: dict[str, Problems] = {"timestamp": {}, "key": {}, "value": {}}
         if "_timestamp" in wanted:
@@ -84,9 +88,11 @@ class Columns:
         fields = {name: field for name, field in self._fields.items() if name in wanted}
         if fields:
             arrays |= self._of_fields(records, fields, is_complete, problems["value"])
+        if OF_SCHEMA.keys() & names:
+            arrays |= {name: pa.array(texts, pa.string()) for name, texts in zip(OF_SCHEMA, schemas_of(self._writers, records), strict=True)}
         errors = _errors(problems)
         found = [arrays[name] if name in arrays else _plain(name, records, errors) for name in names]
-        return Converted(pa.RecordBatch.from_arrays(found, schema=pa.schema(map(self.schema.field, names))), errors)
+        return Converted(pa.RecordBatch.from_arrays(found, schema=pa.schema([(name, self._types[name]) for name in names])), errors)
 
     def _groups(self, records: Records, part: Part, wanted: Collection[str] | None, problems: Problems) -> list[Group]:
         lines = maybe_json_lines(records, wanted) if part == "value" else None

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from codecs import BOM_UTF8
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Literal, NamedTuple
 
-from chronik._formats.framing import ID_BYTES, ID_BYTES_BY_MAGIC
+from chronik._formats.framing import ID_BYTES, ID_BYTES_BY_MAGIC, schema_name
 from chronik._formats.protobuf import position_of
-from chronik._sql import json_values
+from chronik._sql import connect_json, json_values
 from chronik._sql.arrays import Problems
 from chronik._sql.json_schema import JsonSchema
 from chronik._sql.json_values import DECODE_ERRORS, are_rows
@@ -82,7 +83,7 @@ def maybe_json_lines(records: Records, wanted: Collection[str] | None) -> Group 
     In valid JSON, "}", a line break and "{" can only lie between two values. So with as many values as records, each record is one of them.
     """
     text = records.values_as_lines(b"{", b"}")
-    if text is None or _ids_in_headers(records, "__value_schema_id"):
+    if text is None or _ids_in_headers(records, "__value_schema_id") or connect_json.may_have_payloads(text, wanted):
         return None
     try:
         values = json_values.decoder(None if wanted is None else frozenset(wanted)).decode_lines(text)
@@ -127,7 +128,8 @@ def _by_message(framed: Framed, problems: Problems) -> dict[bytes, tuple[list[in
 def _decode_all(writer: Writer, indexes: Sequence[int], bodies: Sequence[bytes], wanted: Collection[str] | None, problems: Problems) -> Group:
     is_json = isinstance(writer, JsonSchema)
     skips_damage = is_json and wanted is not None and not is_utf8(b"\n".join(bodies))  # the text of a skipped field is not checked
-    decoder = writer.decoder(None if skips_damage else wanted)
+    has_payloads = writer is PLAIN_JSON and connect_json.may_have_payloads(b"\n".join(bodies), wanted)
+    decoder = (connect_json.decoder if has_payloads else writer.decoder)(None if skips_damage else wanted)
     try:
         return _only_objects(Group(writer, indexes, list(map(decoder, bodies))), problems)
     except DECODE_ERRORS:
@@ -136,19 +138,28 @@ def _decode_all(writer: Writer, indexes: Sequence[int], bodies: Sequence[bytes],
     values = []
     for index, body in zip(indexes, bodies, strict=True):
         try:
-            values.append(decoder(body.removeprefix(BOM_UTF8) if is_json else body))
+            values.append(_decode_json(decoder, body, wanted, index, problems) if is_json else decoder(body))
             decoded.append(index)
         except DECODE_ERRORS as error:
             problems[index] = _why_not_json(body, error) if writer is PLAIN_JSON else f": {error}"
     return _only_objects(Group(writer, decoded, values), problems)
 
 
+def _decode_json(decoder: Callable[[bytes], Any], body: bytes, wanted: Collection[str] | None, index: int, problems: Problems) -> Any:
+    """Takes a byte order mark, and NaN or Infinity in an object. These are null, and a problem of their field only."""
+    body = body.removeprefix(BOM_UTF8)
+    if not (body.lstrip().startswith(b"{") and (b"NaN" in body or b"Infinity" in body)):
+        return decoder(body)
+    with_nulls = json_values.replace_not_finite(body, b"null")
+    nulls, zeros = map(json_values.decoder().decode, (with_nulls, json_values.replace_not_finite(body, b"0")))
+    for name in nulls:
+        if nulls[name] != zeros[name] and (wanted is None or name in wanted):
+            problems.setdefault(index, f".{name}: JSON has no NaN or Infinity, although Python's json.dumps writes them; write null instead")
+    return decoder(with_nulls)
+
+
 def _why_not_json(body: bytes, error: Exception) -> str:
-    if not body.lstrip().startswith(b"{"):
-        return ": it is not a JSON object"
-    if b"NaN" in body or b"Infinity" in body:
-        return f": {error}. JSON has no NaN or Infinity, although Python's json.dumps writes them; write null instead"
-    return f": it is not a JSON object: {error}"
+    return f": it is not a JSON object: {error}" if body.lstrip().startswith(b"{") else ": it is not a JSON object"
 
 
 def _only_objects(group: Group, problems: Problems) -> Group:
@@ -158,6 +169,33 @@ def _only_objects(group: Group, problems: Problems) -> Group:
     pairs = list(zip(group.indexes, group.values, strict=True))
     problems |= {index: ": it is not a JSON object" for index, value in pairs if type(value) is not dict}
     return Group(group.writer, [index for index, value in pairs if type(value) is dict], [value for _, value in pairs if type(value) is dict])
+
+
+def schemas_of(writers: Writers, records: Records) -> tuple[list[str | None], list[str | None]]:
+    """For each value, the id or guid of its schema, and the name of its type. Decodes nothing; other columns report what is wrong."""
+    ids: list[str | None] = [None] * len(records)
+    names = ids.copy()
+    for framed in split_by_schema(records, "value"):
+        if framed.schema_id:
+            schema_id = str(schema_name(framed.schema_id))
+            for index, name in zip(framed.indexes, _type_names(writers, framed), strict=True):
+                ids[index] = schema_id
+                names[index] = name
+    return ids, names
+
+
+def _type_names(writers: Writers, framed: Framed) -> list[str | None]:
+    try:
+        parsed = writers.by_id(framed.schema_id)
+    except ValueError:
+        return [None] * len(framed.indexes)
+    if not isinstance(parsed, ProtobufSchema):
+        return parsed.type_names(framed.bodies)
+    names: dict[int, str] = {}
+    for position, (indexes, _) in _by_message(framed, {}).items():
+        with suppress(ValueError):
+            names |= dict.fromkeys(indexes, writers.message(parsed, position).name)
+    return list(map(names.get, framed.indexes))
 
 
 def is_utf8(data: bytes) -> bool:

@@ -8,15 +8,17 @@ from functools import reduce
 
 import pyarrow as pa
 
+from chronik._sql import connect_json
 from chronik._sql.arrays import Problems
 from chronik._sql.decoding import Framed, Part, decode, is_utf8, split_by_schema
 from chronik._sql.errors import SqlError
+from chronik._sql.far_times import FarTimes
 from chronik._sql.json_schema import JsonSchema
 from chronik._sql.protobuf import ProtobufMessage, ProtobufSchema
 from chronik._sql.records import Records
 from chronik._sql.shapes import Shape
 from chronik._sql.types import NULL, settled, unify
-from chronik._sql.writers import Writer, Writers
+from chronik._sql.writers import PLAIN_JSON, Writer, Writers
 
 UNKNOWN_IDS_MAX = 20
 """Binary data can begin like any id. After so many, the registry is asked for no further ones."""
@@ -32,6 +34,8 @@ class Form:
     is_decoded: bool
     note: str = ""
     """Why data that seems to have a schema is not decoded."""
+    has_schemas: bool = False
+    """Records name schemas of a registry."""
 
 
 class Inference:
@@ -42,6 +46,7 @@ class Inference:
         self._topic = topic
         self._part = part
         self._shape = Shape()
+        self._times = FarTimes()
         self._seen: dict[Writer, None] = {}
         self._count = 0
         self._framed = 0
@@ -81,14 +86,19 @@ class Inference:
 
     def _decode(self, framed: Framed) -> int:
         problems: Problems = {}
+        count = 0
         for group in decode(self._writers, framed, None, problems):
+            count += len(group.values)
             if group.values:
                 self._seen[group.writer] = None
             if isinstance(group.writer, JsonSchema):
                 self._shape.add(group.values)
+            else:
+                self._times.add(group.values, group.writer.type)
+            if group.writer is PLAIN_JSON:
+                self._shape.add(list(connect_json.examples(group.values)))
         if framed.schema_id and problems:
             self._failure = self._failure or next(iter(problems.values())).removeprefix(": ")
-        count = len(framed.indexes) - len(problems)
         self._decoded += count
         return count
 
@@ -99,7 +109,8 @@ class Inference:
         is_declared = bool(declared) and self._part == "value"
         writers = [*declared, *self._seen]
         if writers and (is_enough or is_declared):
-            return Form(settled(self._type_of(self._writers.align(writers))), is_decoded=True)
+            has_schemas = any(writer is not PLAIN_JSON for writer in writers)
+            return Form(settled(self._type_of(self._writers.align(writers))), is_decoded=True, has_schemas=has_schemas)
         seems_framed = self._failure and 2 * self._framed >= self._count
         note = f"the {self._part}s of {self._topic} are shown as bytes, although they seem to have a schema. Of the first: {self._failure}"
         return Form(pa.string() if self._is_text else pa.binary(), is_decoded=False, note=note if seems_framed else "")
@@ -133,7 +144,7 @@ class Inference:
                 writer.declare(declared)
                 writer.declare(self._shape)
         types = [writer.type for writer in writers if not isinstance(writer, JsonSchema)]
-        return reduce(unify, [*types, _in_order_of(declared.type(), self._shape.type())], NULL)
+        return self._times.widened(reduce(unify, [*types, _in_order_of(declared.type(), self._shape.type())], NULL))
 
 
 def _in_order_of(declared: pa.DataType, inferred: pa.DataType) -> pa.DataType:

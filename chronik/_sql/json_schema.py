@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 from urllib.parse import unquote
 
@@ -27,6 +27,11 @@ class JsonSchema:
 
     def declare(self, shape: Shape) -> None:
         _Walk(self._references).visit(shape, self._document, self._document, ())
+
+    def type_names(self, bodies: Sequence[bytes]) -> list[str | None]:
+        """The title of the schema, for each value."""
+        title = self._document.get("title") if isinstance(self._document, dict) else None
+        return [title if isinstance(title, str) else None] * len(bodies)
 
     def decoder(self, wanted: Collection[str] | None) -> Callable[[bytes], Any]:
         return json_values.decoder(None if wanted is None else frozenset(wanted)).decode

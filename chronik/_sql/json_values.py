@@ -1,4 +1,7 @@
-"""JSON as Python values that have all their digits: a number with a fraction or an exponent is a `Literal` of its text."""
+"""JSON as Python values that have all their digits: a number with a fraction or an exponent is a `Literal` of its text.
+
+Where the JSON carries a schema, a value can also be a `Decimal` or a `Moment`.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,22 @@ from typing import Any
 import msgspec
 
 Literal = msgspec.Raw
-encode = msgspec.json.Encoder().encode
+encode = msgspec.json.Encoder(decimal_format="number", enc_hook=lambda moment: moment.number).encode
 DECODE_ERRORS = (msgspec.MsgspecError, ValueError, RecursionError)
 _NOT_FINITE = {"nan": "NaN", "inf": "Infinity", "-inf": "-Infinity"}
 _EXPONENT_DIGITS_MAX = 6
+_STRING_OR_NOT_FINITE = re.compile(rb'"(?:[^"\\]|\\.)*+"?|(NaN|-?Infinity)', re.DOTALL)
 _ESCAPED = re.compile(r'["\\\x00-\x1f]')
+
+
+class Moment:
+    """A date or time: the number that the JSON has, and the Arrow type that says what it means."""
+
+    __slots__ = ("number", "type")
+
+    def __init__(self, number: int, kind: Any) -> None:
+        self.number = number
+        self.type = kind
 
 
 class Row(msgspec.Struct, gc=False):
@@ -46,9 +60,14 @@ def columns_of(rows: Sequence[Row], fields: Collection[str]) -> dict[str, list[A
     return {name: cells[index :: len(fields)] for index, name in enumerate(sorted(fields))}
 
 
-def number_of(value: int | Literal) -> Decimal:
+def replace_not_finite(data: bytes, literal: bytes) -> bytes:
+    """`data` with `literal` in place of NaN and Infinity, which Python's json.dumps writes, but JSON does not have."""
+    return _STRING_OR_NOT_FINITE.sub(lambda found: literal if found[1] else found[0], data)
+
+
+def number_of(value: int | Decimal | Literal) -> Decimal:
     """The exact value. NaN for an exponent that no column can hold."""
-    if isinstance(value, int):
+    if isinstance(value, int | Decimal):
         return Decimal(value)
     text = bytes(value).decode()
     exponent = text.lower().partition("e")[2]

@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 
 from duckdb import DuckDBPyConnection, DuckDBPyRelation, InvalidInputException
 
-_UNPRINTED = ("_headers", "_tombstone", "_error", "_raw", "_type", "_schema")
+_UNPRINTED = ("_headers", "_tombstone", "_error", "_raw", "_schema_id", "_schema_name")
 """DuckDB leaves out the middle of a table that is too wide. These would be printed in place of the fields."""
 _COMBINING = ("join", "cross", "union", "union_by_name", "except_", "intersect")
 _CONNECTIONS: WeakKeyDictionary[DuckDBPyRelation, DuckDBPyConnection] = WeakKeyDictionary()

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from decimal import Decimal
+from functools import reduce
 from itertools import chain
 from typing import Any
 
 import pyarrow as pa
 
 from chronik._sql.arrays import doubles
-from chronik._sql.json_values import Literal, is_double, number_of
-from chronik._sql.types import DEPTH_MAX, DIGITS_MAX, JSON, NULL, decimal
+from chronik._sql.json_values import Literal, Moment, is_double, number_of
+from chronik._sql.types import DEPTH_MAX, DIGITS_MAX, JSON, NULL, decimal, unify
 
 FIELDS_MAX = 200
 TOP_FIELDS_MAX = 2000
@@ -36,6 +37,7 @@ class Shape:
         self._fits_double = True
         self._whole_digits = 0
         self._scale = 0
+        self._times: set[pa.DataType] = set()
 
     def field(self, name: str) -> Shape:
         if name not in self._fields:
@@ -71,6 +73,12 @@ class Shape:
             self._add_integers([one for one in values if type(one) is int])
         if Literal in kinds:
             self._add_fractions([one for one in values if type(one) is Literal])
+        if Decimal in kinds:
+            self._fits_double = False
+            for number in (one for one in values if type(one) is Decimal):
+                self._note_digits(number.adjusted() + 1, -int(number.as_tuple().exponent))
+        if Moment in kinds:
+            self._times.update(one.type for one in values if type(one) is Moment)
 
     def _add_objects(self, objects: list[dict[str, Any]]) -> None:
         for name in dict.fromkeys(chain.from_iterable(objects)):
@@ -122,7 +130,11 @@ class Shape:
             return pa.bool_()
         if self.kinds == {int}:
             return pa.int64() if self._fits_int64 else decimal(self._whole_digits, 0)
-        if self.kinds <= {int, Literal}:
+        if self.kinds == {Moment}:
+            return reduce(unify, self._times)
+        if self.kinds == {Decimal}:
+            return decimal(self._whole_digits, self._scale)
+        if self.kinds <= {int, Literal, Decimal}:
             return pa.float64() if self._fits_double else self._decimal()
         return JSON
 

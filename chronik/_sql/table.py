@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from difflib import get_close_matches
 from typing import Any
 
@@ -14,7 +15,7 @@ import pyarrow.dataset as ds
 from pyarrow.fs import LocalFileSystem
 
 from chronik._sql import fixing, reading
-from chronik._sql.columns import POSITION, Columns, content_of
+from chronik._sql.columns import OF_SCHEMA, POSITION, Columns, content_of
 from chronik._sql.errors import SqlError
 from chronik._sql.inference import Inference
 from chronik._sql.link import Link
@@ -65,7 +66,8 @@ class Table:
         )
         forms = keys.form(), values.form()
         if fixed is not None:
-            forms = fixing.key_form(fixed, forms[0]), fixing.value_form(content_of(fixed), forms[1])
+            value = fixing.value_form(content_of(fixed), forms[1])
+            forms = fixing.key_form(fixed, forms[0]), replace(value, has_schemas=bool(OF_SCHEMA.keys() & fixed.names))
         for form in forms:
             if form.note:
                 report.note(form.note)

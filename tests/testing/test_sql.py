@@ -124,8 +124,10 @@ def test_only_committed_records_count(node):
         producer.flush()
         end()
     node.produce("sql.transactions", "behind the open one")
-    assert node.sql("select _value from sql.transactions").fetchall() == [("plain",), ("committed",)]
-    assert chronik.sql("select _value from sql.transactions", last=1, **addresses(node)).fetchall() == [("committed",)]
+    with pytest.warns(chronik.SqlWarning, match="an open transaction hides up to 2 of the newest records"):
+        assert node.sql("select _value from sql.transactions").fetchall() == [("plain",), ("committed",)]
+    with pytest.warns(chronik.SqlWarning, match="It begins at partition 0, offset 5"):
+        assert chronik.sql("select _value from sql.transactions", last=1, **addresses(node)).fetchall() == [("committed",)]
     producer.abort_transaction()
 
 
@@ -208,7 +210,7 @@ def test_logins_and_tls_come_from_arguments_variables_files_and_contexts(kafka, 
 
     assert total(**arguments) == kafka.sql("select sum(id) from open, hidden").fetchall() == [(6,)]
     for topic in ("listed", "hidden"):
-        with pytest.raises(chronik.SqlError, match="TOPIC_AUTHORIZATION_FAILED"):
+        with pytest.raises(chronik.SqlError, match=f"TOPIC_AUTHORIZATION_FAILED; a query needs the right READ on topic {topic}"):
             chronik.sql(f"from open, {topic}", **arguments)
     with pytest.raises(chronik.SqlError, match="login of user ann"):
         total(**arguments | {"password": "wrong"})

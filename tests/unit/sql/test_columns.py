@@ -178,3 +178,10 @@ def test_an_empty_topic_says_why_it_has_no_fields(source):
     assert source.rows("select count(*) from t") == [(0,)]
     with pytest.raises(SqlError, match="has no records from which its columns could be inferred"):
         source.rows("select status from t")
+
+
+def test_nan_costs_only_its_own_field(source):
+    source.produce("t", {"a": 0.5, "b": 1}, *[b'{"a": NaN, "b": 2, "s": "\\"NaN", "l": [1, -Infinity]}'] * 3)
+    assert source.rows("select a, b, s, l from t where _offset = 1") == [(None, 2, '"NaN', [1, None])]
+    assert "offset 1: value.a: JSON has no NaN" in source.warnings[0]
+    assert (source.rows("select sum(b), max(s) from t"), source.warnings) == ([(7, '"NaN')], [])

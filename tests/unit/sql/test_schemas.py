@@ -173,3 +173,92 @@ def test_a_type_that_later_joins_a_union_is_found_in_its_branch(source, sample):
         ("2", None, "c", 2, None),
         (None, 5, None, None, None),
     ]
+
+
+def test_a_row_names_its_schema_and_type(source):
+    write(source, "AVRO", record("Paid", n="long") | {"namespace": "shop"}, {"n": 1}, subject="t-Paid")
+    write(source, "AVRO", record("shop.Refunded", n="long"), {"n": 1}, subject="t-Refunded")
+    write(source, "AVRO", [record("A", n="long"), record("B", m="long")], {"B": {"m": 1}}, {"A": {"n": 1}}, subject="union")
+    proto = 'syntax = "proto3"; package shop; message Sent { int64 n = 1; } message Lost { int64 n = 1; }'
+    schema_id = write(source, "PROTOBUF", proto, {"n": 1}, message="Lost", subject="proto")
+    source.produce("t", source.codec.encode({"n": 1}, schema_id, "Sent"))
+    titled = write(source, "JSON", {"title": "Note", "type": "object"}, {"n": 1}, subject="json")
+    guid = guid_of(source.registry.by_id(titled))
+    source.produce("t", b'{"n": 1}', headers=(("__value_schema_id", b"\1" + UUID(guid).bytes),))
+    source.produce("t", {"n": 1, "_type": "mine"}, None, b"\0\0\0\0\x63?")
+    named = [
+        ("1", "shop.Paid"),
+        ("2", "shop.Refunded"),
+        ("3", "B"),
+        ("3", "A"),
+        ("4", "shop.Lost"),
+        ("4", "shop.Sent"),
+        ("5", "Note"),
+        (guid, "Note"),
+    ]
+    assert source.rows("select _schema_id, _schema_name from t") == [*named, (None, None), (None, None), ("99", None)]
+    assert [row[-2:] for row in source.rows("from t where _schema_name = 'shop.Refunded'")] == [("2", "shop.Refunded")]
+
+
+@pytest.mark.parametrize(
+    ("times", "kind", "texts"),
+    [
+        (
+            ["0001-01-01T00:00:00Z", "9999-12-31T23:59:59.999999Z"],
+            "TIMESTAMP WITH TIME ZONE",
+            ["0001-01-01 00:00:00+00", "9999-12-31 23:59:59.999999+00"],
+        ),
+        (
+            ["0001-01-01T00:00:00Z", "2026-01-01T00:00:00.000000001Z"],
+            "VARCHAR",
+            ["0001-01-01 00:00:00.000000000+00", "2026-01-01 00:00:00.000000001+00"],
+        ),
+        (["9999-12-31T23:59:59.999999999Z"], "VARCHAR", ["9999-12-31 23:59:59.999999999+00"]),
+    ],
+)
+def test_the_first_and_last_days_of_protobuf_are_values(source, times, kind, texts):
+    stamp = "google.protobuf.Timestamp"
+    proto = f'syntax = "proto3"; import "google/protobuf/timestamp.proto"; message M {{ {stamp} one = 1; repeated {stamp} some = 2; }}'
+    write(source, "PROTOBUF", proto, *({"one": one, "some": [one]} for one in times))
+    assert types_of(source)["one"] == kind
+    assert source.rows('select one::text, "some"[1]::text, _error from t order by one') == [(text, text, None) for text in texts]
+
+
+def change(scale, after, before=None, unit="Micro"):
+    """An event of Debezium."""
+    fields = [
+        {"field": "price", "type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": str(scale)}},
+        {"field": "rate", "type": "struct", "name": "io.debezium.data.VariableScaleDecimal", "fields": []},
+        {"field": "day", "type": "int32", "name": "io.debezium.time.Date"},
+        {"field": "made", "type": "int64", "name": f"io.debezium.time.{unit}Timestamp"},
+        {"field": "slots", "type": "array", "items": {"type": "int64", "name": "io.debezium.time.MicroTime"}},
+    ]
+    sides = [{"field": side, "type": "struct", "fields": fields} for side in ("before", "after")]
+    return {"schema": {"type": "struct", "name": "shop.Envelope", "fields": sides}, "payload": {"before": before, "after": after}}
+
+
+@pytest.mark.parametrize("more", ["", ", schema.name", ", _error"])
+def test_json_of_debezium_has_decimals_and_times(source, more):
+    first = {"price": "B88=", "rate": {"scale": 1, "value": "8Q=="}, "day": 1, "made": 1_000_001, "slots": [5]}
+    source.produce("t", change(2, first), change(3, {"price": "B88=", "made": 2000}, unit=""), change(2, {"price": 0.25}), None)
+    assert [row[:5] for row in source.rows(f"select unnest(payload.after){more} from t")] == [
+        (Decimal("19.99"), Decimal("-1.5"), date(1970, 1, 2), datetime(1970, 1, 1, 0, 0, 1, 1), [time(0, 0, 0, 5)]),
+        (Decimal("1.999"), None, None, datetime(1970, 1, 1, 0, 0, 2), None),
+        (Decimal("0.25"), None, None, None, None),
+        (None,) * 5,
+    ]
+    assert source.warnings == []
+
+
+def test_the_schema_of_debezium_types_what_the_sample_lacks_and_misfits_are_reported(source):
+    usual = [change(2, {"price": "AQ=="})] * 10
+    source.produce("t", *usual, change(2, {"price": "no base64!", "day": 2**31 - 1}, before={"price": "Ag==", "day": 0}), *usual)
+    query = "select payload.before.price, payload.before.day, payload.after.price, payload.after.day from t where _offset = 10"
+    assert source.rows(query, sample=4) == [(Decimal("0.02"), date(1970, 1, 1), None, None)]
+    assert "does not fit the type DATE" in source.warnings[0]
+
+
+@pytest.mark.parametrize("schema", [{"type": "struct"}, {"type": "struct", "fields": [1]}, {"type": "object"}, {}, "v1"])
+def test_other_fields_with_the_names_schema_and_payload_stay_as_they_are(source, schema):
+    source.produce("t", {"schema": schema, "payload": {"price": "B88="}, "n": 1})
+    assert source.rows("select payload.price from t") == source.rows("select payload.price from t where n = 1") == [("B88=",)]
