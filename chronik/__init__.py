@@ -23,6 +23,7 @@ __all__ = [
     "SqlWarning",
     "Topic",
     "TopicError",
+    "create_outbox",
     "program",
     "read_topic",
     "running",
@@ -35,6 +36,7 @@ _HOMES = {
     "Record": "_topics.record",
     "Records": "_topics.reading",
     "Topic": "_topics.topic",
+    "create_outbox": "_topics.outbox.using",
 }
 
 TYPE_CHECKING = False  # without the import of `typing`
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
     from chronik._topics.errors import Retry as Retry
     from chronik._topics.errors import SendError as SendError
     from chronik._topics.errors import TopicError as TopicError
+    from chronik._topics.outbox.using import create_outbox as create_outbox
     from chronik._topics.reading import Records as Records
     from chronik._topics.record import Record as Record
     from chronik._topics.running import Running as Running

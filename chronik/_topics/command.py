@@ -1,4 +1,4 @@
-"""The command `chronik run`: imports an application, and runs its handlers until a signal arrives."""
+"""The command `chronik`: runs the handlers of an application, the relay of an outbox, or both, until a signal arrives."""
 
 from __future__ import annotations
 
@@ -8,12 +8,17 @@ import logging
 import os
 import signal
 import sys
+from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import NoReturn
 
-import chronik
+from chronik._topics.arguments import parse, without_reload
 from chronik._topics.errors import TopicError
 from chronik._topics.handlers import Handler, declared, handlers_of
+from chronik._topics.outbox.commands import url_of
+from chronik._topics.outbox.relay import Relay
 from chronik._topics.reloading import STOP_SIGNALS, run_with_reload
 from chronik._topics.running import WATCH_S, Running, working
 from chronik._topics.worker import Worker
@@ -24,34 +29,35 @@ FAILED, USAGE = 1, 2
 
 def main() -> NoReturn:
     """Run the command of this process, and exit."""
-    arguments = _parser().parse_args()
-    if arguments.reload:
-        sys.exit(run_with_reload([sys.executable, "-m", "chronik._topics.command", "run", "--log-level", arguments.log_level, *arguments.targets]))
-    sys.path.insert(0, os.getcwd())
+    arguments = parse(sys.argv[1:])
+    if arguments.command == "run" and arguments.reload:
+        sys.exit(run_with_reload([sys.executable, "-m", "chronik._topics.command", *without_reload(arguments)]))
     try:
-        handlers = _load(arguments.targets)
-    except TopicError as error:
-        _exit(USAGE, error)
-    logging.basicConfig(level=arguments.log_level, format="%(asctime)s %(levelname)s %(name)s: %(message)s")  # unless the application has
-    log.setLevel(arguments.log_level)
-    try:
-        asyncio.run(_serve(handlers, _Signals()))
+        if arguments.action is not None:
+            sys.exit(arguments.action(arguments))
+        _run(arguments)
     except TopicError as error:
         _exit(FAILED, error)
     log.info("Stopped")
     sys.exit(0)
 
 
-def _parser() -> argparse.ArgumentParser:
-    description = "Runs applications on Chronik. `chronik-server` runs the broker, and `kraft-ctl` manages it."
-    parser = argparse.ArgumentParser(prog="chronik", description=description)
-    parser.add_argument("--version", action="version", version=chronik.__version__)
-    description = "Run handlers on the cluster in CHRONIK_URL. Ctrl-C or SIGTERM lets the values that have begun finish; a second one stops at once."
-    run = parser.add_subparsers(required=True, metavar="COMMAND").add_parser("run", help="run handlers", description=description)
-    run.add_argument("targets", nargs="+", metavar="MODULE[:FUNCTION]", help="a module, for all handlers that importing it declares, or one handler")
-    run.add_argument("--reload", action="store_true", help="start again when a Python file below this directory changes")
-    run.add_argument("--log-level", default="INFO", type=str.upper, choices=("DEBUG", "INFO", "WARNING", "ERROR"), help="default: INFO")
-    return parser
+def _run(arguments: argparse.Namespace) -> None:
+    sys.path.insert(0, os.getcwd())
+    try:
+        handlers = _load(arguments.targets) if arguments.targets else []
+        outbox_url = None if arguments.outbox is None else url_of(arguments.outbox)
+        if arguments.metrics is not None and outbox_url is None:
+            raise TopicError("--metrics serves those of the outbox; add --outbox")
+    except TopicError as error:
+        _exit(USAGE, error)
+    logging.basicConfig(level=arguments.log_level, format="%(asctime)s %(levelname)s %(name)s: %(message)s")  # unless the application has
+    log.setLevel(arguments.log_level)
+    if arguments.metrics is not None and outbox_url is not None:
+        from chronik._topics.outbox.metrics import serve_metrics
+
+        serve_metrics(outbox_url, *arguments.metrics)
+    asyncio.run(_serve(handlers, None if outbox_url is None else Relay(outbox_url), _Signals()))
 
 
 def _load(targets: list[str]) -> list[Handler]:
@@ -101,15 +107,31 @@ class _Signals:
         self.received.add(number)
 
 
-async def _serve(handlers: list[Handler], signals: _Signals) -> None:
+async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals) -> None:
     workers = list(map(Worker, handlers))
-    async with working(workers):
+    async with _relaying(relay) as watched, working(workers):
         watch = asyncio.create_task(Running(workers).wait())
-        while not signals.received and not watch.done():
-            await asyncio.wait([watch], timeout=WATCH_S)
+        watched = [*watched, watch]
+        while not signals.received and not any(one.done() for one in watched):
+            await asyncio.wait(watched, timeout=WATCH_S, return_when=asyncio.FIRST_COMPLETED)
         if watch.done():
             watch.result()
         watch.cancel()
+
+
+@asynccontextmanager
+async def _relaying(relay: Relay | None) -> AsyncIterator[list[asyncio.Future[None]]]:
+    """The relay has a thread of its own, and stops after the handlers, which may write to the outbox."""
+    if relay is None:
+        yield []
+        return
+    with ThreadPoolExecutor(1, "chronik-outbox") as thread:
+        running = asyncio.wrap_future(thread.submit(relay.run))
+        try:
+            yield [running]
+        finally:
+            relay.stop()
+            await running
 
 
 def _exit(code: int, error: TopicError) -> NoReturn:

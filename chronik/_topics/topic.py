@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
@@ -17,9 +18,11 @@ from chronik._topics import handlers, tracing
 from chronik._topics.errors import InvalidValueError, SendError, translated
 from chronik._topics.handlers import Decorator, Function, Handler
 from chronik._topics.link import Destination, Link, link_to
+from chronik._topics.outbox.tables import NewRow
+from chronik._topics.outbox.using import ainsert, insert
 from chronik._topics.provisioning import GroupPlan
 from chronik._topics.reading import FROM_NOW, Records
-from chronik._topics.record import Headers, Key, header_bytes, key_bytes
+from chronik._topics.record import Headers, Key, header_bytes, headers_of, key_bytes
 from chronik._topics.sending import loop_sender, write
 from chronik._topics.times import seconds_of, time_ms_of
 from chronik._topics.values import Values
@@ -69,7 +72,14 @@ class Topic(Generic[T]):
         return f"<Topic {self.name}>"
 
     def send(
-        self, value: T, *, key: Key = None, headers: Headers | None = None, delay: float | timedelta | None = None, at: datetime | None = None
+        self,
+        value: T,
+        *,
+        key: Key = None,
+        headers: Headers | None = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        using: object = None,
     ) -> None:
         """Store a value. It returns when a majority of the replicas has the value on disk.
 
@@ -79,19 +89,34 @@ class Topic(Generic[T]):
             headers: names with str or bytes.
             delay: handlers get the value only after so many seconds, or after this timedelta.
             at: handlers get the value only at this time, which needs a time zone.
+            using: your connection or session of a database. The value is then only inserted into its outbox, inside your transaction. After
+                the commit, the relay `chronik outbox` sends it to the relay's cluster.
 
         Raises:
             InvalidValueError: the value does not fit the type.
             SendError: the cluster has refused the value, or has not confirmed it within the timeout.
         """
+        if using is not None:
+            insert(using, self._rows([self._record(None, value, key, _headers(headers, delay, at))]))
+            return
         link = link_to(self._destination)
         self._register(link)
         write(link.producer, self.name, [self._record(link, value, key, _headers(headers, delay, at))])
 
     async def asend(
-        self, value: T, *, key: Key = None, headers: Headers | None = None, delay: float | timedelta | None = None, at: datetime | None = None
+        self,
+        value: T,
+        *,
+        key: Key = None,
+        headers: Headers | None = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        using: object = None,
     ) -> None:
         """`send` for coroutines. If it is cancelled, the value may be stored nevertheless."""
+        if using is not None:
+            await ainsert(using, self._rows([self._record(None, value, key, _headers(headers, delay, at))]))
+            return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
@@ -105,6 +130,7 @@ class Topic(Generic[T]):
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
+        using: object = None,
     ) -> None:
         """Store any number of values, much faster than one by one. It is no transaction: an error says how many were stored before it.
 
@@ -112,6 +138,10 @@ class Topic(Generic[T]):
             values: they are taken in portions of up to 5,000, so a generator can yield more than fits in memory.
             key: one for all values, or a function that returns the key of a value. The other arguments are those of `send`.
         """
+        if using is not None:
+            for _, records in self._portions(None, values, key, _headers(headers, delay, at)):
+                insert(using, self._rows(records))
+            return
         link = link_to(self._destination)
         self._register(link)
         for sent, records in self._portions(link, values, key, _headers(headers, delay, at)):
@@ -125,8 +155,13 @@ class Topic(Generic[T]):
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
+        using: object = None,
     ) -> None:
         """`send_many` for coroutines."""
+        if using is not None:
+            for _, records in self._portions(None, values, key, _headers(headers, delay, at)):
+                await ainsert(using, self._rows(records))
+            return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
@@ -176,10 +211,19 @@ class Topic(Generic[T]):
         with translated(SendError):
             self._values.register(link.schemas)
 
-    def _record(self, link: Link, value: T, key: Key, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
-        return KafkaRecord(0, int(1000 * wall_time()), key_bytes(key), self._values.encode(value, link.schemas), headers)
+    def _record(self, link: Link | None, value: T, key: Key, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
+        """Without a link, it is for the outbox."""
+        data = self._values.encode(value, None if link is None else link.schemas)
+        return KafkaRecord(0, int(1000 * wall_time()), key_bytes(key), data, headers)
 
-    def _portions(self, link: Link, values: Iterable[T], key: Any, headers: Sequence[tuple[str, bytes]]) -> Iterator[tuple[int, list[KafkaRecord]]]:
+    def _rows(self, records: Sequence[KafkaRecord]) -> list[NewRow]:
+        """The records of one call have the same headers."""
+        headers = json.dumps(headers_of(records[0])) if records[0].headers else None
+        return [(self.name, one.key, one.value, headers, self._values.schema_text) for one in records]
+
+    def _portions(
+        self, link: Link | None, values: Iterable[T], key: Any, headers: Sequence[tuple[str, bytes]]
+    ) -> Iterator[tuple[int, list[KafkaRecord]]]:
         """Yield each portion with the number of values before it."""
         if isinstance(values, str | bytes | dict):
             raise TypeError(f"send_many takes a list or another iterable of values, not one {type(values).__name__}")
@@ -198,7 +242,8 @@ class Topic(Generic[T]):
         except Exception as error:
             if isinstance(error, InvalidValueError):
                 error.sent = sent
-            error.add_note(f"The first {sent} values were stored in topic {self.name}; the error came at index {sent + len(records)}")
+            place = "the outbox" if link is None else f"topic {self.name}"
+            error.add_note(f"The first {sent} values were stored in {place}; the error came at index {sent + len(records)}")
             raise
         if records:
             yield sent, records

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import cached_property
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -49,14 +50,19 @@ class Values:
         if self.needs_registration(schemas):
             self._prefixes[schemas] = schemas.register(self._topic, self._json.schema())
 
-    def encode(self, value: Any, schemas: Schemas) -> bytes | None:
-        """Call `register` first. Raises InvalidValueError."""
+    @cached_property
+    def schema_text(self) -> str | None:
+        """For the outbox, whose relay registers it."""
+        return json.dumps(self._json.schema(), separators=(",", ":")) if self._has_schema else None
+
+    def encode(self, value: Any, schemas: Schemas | None) -> bytes | None:
+        """Call `register` first. Without `schemas`, the schema's id is left out. Raises InvalidValueError."""
         codec = self._codec
         try:
             data = codec.encode(value)
         except VALUE_ERRORS as error:
             raise InvalidValueError(f"the value for topic {self._topic} is not a valid {name_of(self._kind)}: {error}") from None
-        return self._prefixes[schemas] + data if self._has_schema and data is not None else data
+        return self._prefixes[schemas] + data if self._has_schema and schemas is not None and data is not None else data
 
     def needs_registry(self, record: Record, schemas: Schemas) -> bool:
         """Whether `decode` would block."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self
@@ -366,12 +367,31 @@ class Cluster:
         """`run` for coroutines. The handlers run on the caller's event loop."""
         from chronik.testing.handlers import run_handlers
 
+        with self._used_by_topics():
+            return await run_handlers(handlers, self.records, check, timeout)
+
+    def relay(self, database: object, check: bool = True, timeout: float = HANDLERS_S) -> None:
+        """Move the rows that wait in an outbox to their topics. Raises AssertionError if some are left after `timeout` seconds.
+
+        Args:
+            database: a URL or an engine of SQLAlchemy, for the committed rows. Or a blocking connection or session that `send` takes as `using`:
+                the relay then works inside its transaction, and does not commit.
+            check: raise AssertionError if a row is set aside.
+        """
+        from chronik.testing.outbox import relay_all
+
+        with self._used_by_topics():
+            relay_all(database, check, timeout)
+
+    @contextmanager
+    def _used_by_topics(self) -> Iterator[None]:
+        """Another cluster may have started since this one."""
         own = self._redirection
         if own is None:
             raise ClusterError(NOT_RUNNING)
-        redirection.active.append(own)  # another cluster may have started since
+        redirection.active.append(own)
         try:
-            return await run_handlers(handlers, self.records, check, timeout)
+            yield
         finally:
             redirection.active.pop()
 

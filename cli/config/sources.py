@@ -33,6 +33,7 @@ _OTHER_ENV = (
     "CHRONIK_STARTED_AGAIN",
     "CHRONIK_URL",
     "CHRONIK_REGISTRY_URL",
+    "CHRONIK_OUTBOX_URL",
 )
 _SERVICE_LINK = re.compile(r"\w+_(SERVICE_(HOST|PORT\w*)=.*|PORT_\d+_(TCP|UDP)\w*=.*|PORT=(tcp|udp)://.*)")
 """NAME=value as Kubernetes sets it for each Service, also for one named chronik-kafka."""

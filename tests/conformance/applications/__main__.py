@@ -12,8 +12,11 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import psycopg
+
 from benchmarks.ports import free_ports
-from tests.conformance.applications import guide, many_ids, postgres, programs
+from benchmarks.postgres import Postgres, find_programs
+from tests.conformance.applications import guide, many_ids, programs
 from tests.conformance.applications.traffic import Flow, Tally, table_writer, topic_writer
 from tests.processes import ProcessCluster
 
@@ -22,10 +25,11 @@ def run(recipe, folder):
     installed = programs.install(recipe)
     with ExitStack() as stack:
         cluster = stack.enter_context(ProcessCluster(folder))
-        connect_port, postgres_port = free_ports(2)
-        addresses = {"127.0.0.1:9092": cluster.bootstrap, "127.0.0.1:8083": f"127.0.0.1:{connect_port}", '"5432"': f'"{postgres_port}"'}
+        addresses = {"127.0.0.1:9092": cluster.bootstrap, "127.0.0.1:8083": f"127.0.0.1:{free_ports(1)[0]}"}
         if recipe.sql:
-            run_sql = stack.enter_context(postgres.server(postgres_port))
+            postgres = stack.enter_context(Postgres(find_programs(), "wal_level=logical"))
+            addresses['"5432"'] = f'"{postgres.port}"'
+            run_sql = stack.enter_context(psycopg.connect(postgres.url(), autocommit=True)).execute
             run_sql(recipe.sql)
             flow, topic, word = Flow(table_writer(run_sql), pause_s=0.5), "shop.public.orders", "word"
         else:

@@ -10,7 +10,8 @@ import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.conformance.applications import guide, postgres
+from benchmarks.postgres import find_programs
+from tests.conformance.applications import guide
 from tests.processes import EndedError, wait_until
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "chronik-applications")
@@ -30,7 +31,7 @@ def missing_programs(recipe):
     needed += ["java"] if "spark" in recipe.install else []
     needed += ["curl"] if "curl " in recipe.run else []
     missing = [name for name in needed if shutil.which(name) is None]
-    if recipe.sql and postgres.programs() is None:
+    if recipe.sql and find_programs() is None:
         missing.append("PostgreSQL")
     return missing
 

@@ -1,0 +1,174 @@
+"""The outbox's relay between a PostgreSQL with its defaults and three nodes. `python -m benchmarks.outbox`
+
+- rate: rows a second from the commit of a backlog until its three partitions have it, and the largest resident memory of the process. The peer is the
+  Debezium recipe of docs/guides/works-with.md, with the same values, and with Java's default compiler. It needs Java, Maven and curl.
+- latency: the median from the start of a commit to the handler, beside that from the start of a direct send. Values come at 20 a second, and
+  then so seldom that the relay is idle.
+- idle: the CPU time of a relay without rows.
+
+The two sides take turns, and the median of the rounds counts. Two rounds before them warm both up.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import random
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from statistics import median
+
+import psutil
+import psycopg
+
+import chronik
+from benchmarks.ports import free_ports
+from benchmarks.postgres import MISSING, Postgres, find_programs
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
+from chronik._kafka.client.consuming.fetch import READ_COMMITTED
+from chronik._kafka.client.settings.cluster import ClusterSettings
+from chronik.testing import Cluster
+from tests.conformance.applications import guide, programs
+
+WARM_UPS = 2
+IDLE_S = 20
+VALUE = "json_build_object('number', n, 'customer', 'customer-' || n % 1000, 'note', repeat('x', 100))::text"
+OURS = f"insert into chronik_outbox (topic, key, value) select 'orders', n::text::bytea, {VALUE}::bytea from generate_series(1, {{}}) n"
+DEBEZIUM = f"insert into orders (item) select {VALUE} from generate_series(1, {{}}) n"
+
+
+@contextmanager
+def relay(cluster: Cluster, url: str) -> Iterator[psutil.Process]:
+    command = [sys.executable, "-m", "chronik._topics.command", "outbox", url, "--log-level", "warning"]
+    with psutil.Popen(command, env=os.environ | {"CHRONIK_URL": cluster.celery_url()}) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+@contextmanager
+def debezium(cluster: Cluster, postgres: Postgres, database: psycopg.Connection) -> Iterator[psutil.Process]:
+    addresses = {"127.0.0.1:9092": cluster.bootstrap_servers, "127.0.0.1:8083": f"127.0.0.1:{free_ports(1)[0]}", '"5432"': f'"{postgres.port}"'}
+    recipe = guide.recipes()["debezium"].with_texts(addresses)
+    recipe = recipe._replace(run=f"export JAVA_TOOL_OPTIONS=-Dorg.slf4j.simpleLogger.defaultLogLevel=warn\n{recipe.run}")
+    database.execute(recipe.sql)
+    database.execute(DEBEZIUM.format(1))
+    with tempfile.TemporaryDirectory() as folder:
+        application = programs.Application(recipe, programs.install(recipe), Path(folder))
+        try:
+            application.wait_until("the first row", lambda: cluster.records("shop.public.orders"))
+            yield next(one for one in psutil.Process(application.shell.pid).children(recursive=True) if one.name() == "java")
+        finally:
+            application.kill()
+
+
+def rate(cluster: Cluster, database: psycopg.Connection, statement: str, topic: str, process: psutil.Process, rows: int) -> tuple[float, float]:
+    """Returns rows a second, and MB."""
+    with ClusterSettings(cluster.celery_url()).client(30) as client:
+
+        def stored() -> int:
+            return sum(list_offsets(client, {(topic, number): LATEST for number in range(3)}, READ_COMMITTED).values())
+
+        end = stored() + rows
+        database.execute(statement.format(rows))
+        began_s = time.perf_counter()
+        memory = 0
+        while stored() < end:
+            memory = max(memory, process.memory_info().rss)
+            time.sleep(0.05)
+    measured = rows / (time.perf_counter() - began_s), memory / 1e6
+    time.sleep(2)  # for the other side, which reads the same write-ahead log
+    return measured
+
+
+def compare_rates(cluster: Cluster, postgres: Postgres, database: psycopg.Connection, own: psutil.Process, rows: int, rounds: int) -> None:
+    missing = programs.missing_programs(guide.recipes()["debezium"])
+    if missing:
+        print(f"rate: SKIPPED; it needs {', '.join(missing)}")
+        return
+    cluster.create_topic("orders", 3)
+    cluster.create_topic("shop.public.orders", 3)
+    with debezium(cluster, postgres, database) as peer:
+        sides = (OURS, "orders", own), (DEBEZIUM, "shop.public.orders", peer)
+        pairs = [[rate(cluster, database, *side, rows) for side in sides] for _ in range(WARM_UPS + rounds)][WARM_UPS:]
+    report("rate", "rows a second", [(ours[0], other[0]) for ours, other in pairs])
+    report("memory", "MB", [(ours[1], other[1]) for ours, other in pairs])
+
+
+async def compare_latencies(url: str, rounds: int) -> None:
+    topic = chronik.Topic("times", int)
+    arrivals: asyncio.Queue[float] = asyncio.Queue()
+
+    @topic.handler(group="times")
+    async def handle(_: int) -> None:
+        arrivals.put_nowait(time.perf_counter())
+
+    async def direct() -> float:
+        began_s = time.perf_counter()
+        await topic.asend(1)
+        return 1000 * (await arrivals.get() - began_s)
+
+    async def relayed() -> float:
+        await topic.asend(1, using=connection)
+        began_s = time.perf_counter()
+        await connection.commit()
+        return 1000 * (await arrivals.get() - began_s)
+
+    async def median_ms(send: Callable[[], Awaitable[float]], count: int, pause_s: float) -> float:
+        found = []
+        for _ in range(count):
+            await asyncio.sleep(pause_s + random.uniform(-0.025, 0.025))
+            found.append(await send())
+        return median(found)
+
+    async with await psycopg.AsyncConnection.connect(url) as connection, chronik.running(handle):
+        await median_ms(relayed, 20, 0.05)
+        report("latency, steady", "ms", [(await median_ms(relayed, 100, 0.05), await median_ms(direct, 100, 0.05)) for _ in range(rounds)])
+        report("latency, seldom", "ms", [(await median_ms(relayed, 7, 3), await median_ms(direct, 7, 0.5)) for _ in range(rounds)])
+
+
+def report(name: str, unit: str, pairs: list[tuple[float, float]]) -> None:
+    ratios = [own / other for own, other in pairs]
+    figures = f"{median(one[0] for one in pairs):,.1f} {unit}, peer {median(one[1] for one in pairs):,.1f}"
+    print(f"{name}: {figures}; ratio {median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})", flush=True)
+
+
+def report_idle(own: psutil.Process, postgres: Postgres) -> None:
+    def cpu_s() -> list[float]:
+        return [sum(sum(one.cpu_times()[:2]) for one in processes) for processes in ([own], postgres.processes())]
+
+    time.sleep(5)
+    before = cpu_s()
+    time.sleep(IDLE_S)
+    relay_share, database_share = ((after - earlier) / IDLE_S for earlier, after in zip(before, cpu_s(), strict=True))
+    print(f"idle: the relay takes {relay_share:.2%} of a core, PostgreSQL {database_share:.2%}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rows", default="idle,latency,rate")
+    parser.add_argument("--backlog", type=int, default=200_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    arguments = parser.parse_args()
+    rows = arguments.rows.split(",")
+    with Cluster(3) as cluster, Postgres(find_programs() or sys.exit(MISSING), "wal_level=logical") as postgres:
+        url = postgres.url()
+        subprocess.run([sys.executable, "-m", "chronik._topics.command", "outbox", "create", url], stdout=subprocess.DEVNULL, check=True)
+        with psycopg.connect(url, autocommit=True) as database, relay(cluster, url) as own:
+            if "idle" in rows:
+                report_idle(own, postgres)
+            if "latency" in rows:
+                asyncio.run(compare_latencies(url, arguments.rounds))
+            if "rate" in rows:
+                compare_rates(cluster, postgres, database, own, arguments.backlog, arguments.rounds)
+
+
+if __name__ == "__main__":
+    main()

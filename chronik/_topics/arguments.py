@@ -1,0 +1,85 @@
+"""The arguments of the command `chronik`. The result has an `action` that returns an exit code, or else says what runs until a signal."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Sequence
+
+import chronik
+from chronik._topics.outbox import commands
+from chronik._topics.outbox.tables import DIALECTS
+
+_URL = f"postgresql://user:password@host/database or sqlite:///path; default: {commands.VARIABLE}"
+
+
+def parse(words: Sequence[str]) -> argparse.Namespace:
+    """`chronik outbox URL` is short for `chronik outbox relay URL`."""
+    words = list(words)
+    following = words[1] if len(words) > 1 else "://"
+    is_short = "://" in following or (following.startswith("--") and following != "--help")
+    if words[:1] == ["outbox"] and is_short:
+        words.insert(1, "relay")
+    return _parser().parse_args(words)
+
+
+def without_reload(arguments: argparse.Namespace) -> list[str]:
+    """The words of the same `chronik run`."""
+    outbox = [] if arguments.outbox is None else [f"--outbox={arguments.outbox}"]
+    metrics = [] if arguments.metrics is None else ["--metrics={}:{}".format(*arguments.metrics)]
+    return ["run", "--log-level", arguments.log_level, *outbox, *metrics, *arguments.targets]
+
+
+def _parser() -> argparse.ArgumentParser:
+    description = "Runs applications on Chronik. `chronik-server` runs the broker, and `kraft-ctl` manages it."
+    parser = argparse.ArgumentParser(prog="chronik", description=description)
+    parser.add_argument("--version", action="version", version=chronik.__version__)
+    parser.set_defaults(action=None, targets=[])
+    choices = parser.add_subparsers(required=True, metavar="COMMAND", dest="command")
+    description = "Run handlers on the cluster in CHRONIK_URL. Ctrl-C or SIGTERM lets the values that have begun finish; a second one stops at once."
+    run = choices.add_parser("run", help="run handlers", description=description)
+    run.add_argument("targets", nargs="+", metavar="MODULE[:FUNCTION]", help="a module, for all handlers that importing it declares, or one handler")
+    run.add_argument("--reload", action="store_true", help="start again when a Python file below this directory changes")
+    run.add_argument("--outbox", nargs="?", const="", metavar="URL", help=f"also run the relay of this outbox: {_URL}")
+    _add_options_of_services(run)
+    description = "Move the rows that `send(using=...)` has inserted to the cluster in CHRONIK_URL. `chronik outbox URL` runs the relay."
+    _add_outbox(choices.add_parser("outbox", help="send from a database's transactions", description=description))
+    return parser
+
+
+def _add_options_of_services(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--metrics", type=_address, metavar="[HOST:]PORT", help="serve the outbox's metrics for Prometheus; default host: 127.0.0.1")
+    parser.add_argument("--log-level", default="INFO", type=str.upper, choices=("DEBUG", "INFO", "WARNING", "ERROR"), help="default: INFO")
+
+
+def _add_outbox(parser: argparse.ArgumentParser) -> None:
+    choices = parser.add_subparsers(required=True, metavar="URL | ACTION")
+
+    def add(name: str, action: Callable[[argparse.Namespace], int] | None, text: str) -> argparse.ArgumentParser:
+        added = choices.add_parser(name, help=text, description=text)
+        added.set_defaults(action=action)
+        return added
+
+    relay = add("relay", None, "run the relay; of several, one works and the others stand by")
+    relay.add_argument("outbox", nargs="?", default="", metavar="URL", help=_URL)
+    _add_options_of_services(relay)
+    create = add("create", commands.create, "create the tables")
+    sql = add("sql", commands.print_sql, "print the SQL that creates the tables")
+    sql.add_argument("database", nargs="?", default="postgresql", choices=DIALECTS, help="default: postgresql")
+    status = add("status", commands.print_status, "show the waiting rows; exits with 0 (OK), 1 (warning), 2 (critical) or 3 (unknown)")
+    status.add_argument("--max-age", type=float, default=60, metavar="SECONDS", help="a row that waits longer is critical; default: 60")
+    status.add_argument("--json", action="store_true", help="print one JSON object")
+    retry = add("retry", commands.retry, "send the rows that are set aside again")
+    retry.add_argument("--row", dest="rows", type=int, action="append", metavar="ID", help="only this row; may be repeated")
+    discard = add("discard", commands.discard, "delete rows that are set aside, so that the later ones with their keys are sent")
+    chosen = discard.add_mutually_exclusive_group(required=True)
+    chosen.add_argument("--row", dest="rows", type=int, action="append", metavar="ID", help="this row; may be repeated")
+    chosen.add_argument("--all", action="store_true", help="all rows that were refused")
+    for one in (create, status, retry, discard):
+        one.add_argument("url", nargs="?", metavar="URL", help=_URL)
+
+
+def _address(text: str) -> tuple[str, int]:
+    host, _, port = text.rpartition(":")
+    if not port.isdecimal():
+        raise argparse.ArgumentTypeError(f"{text!r} is not a port, or host:port")
+    return host.strip("[]") or "127.0.0.1", int(port)

@@ -1,0 +1,66 @@
+"""The subcommands of `chronik outbox`, apart from running the relay. Each returns its exit code."""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import json
+import os
+
+from chronik._topics.errors import TopicError
+from chronik._topics.outbox import status
+from chronik._topics.outbox.database import open_database
+from chronik._topics.outbox.tables import DIALECTS
+
+VARIABLE = "CHRONIK_OUTBOX_URL"
+_VERDICTS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
+
+
+def url_of(given: str | None) -> str:
+    url = given or os.environ.get(VARIABLE)
+    if not url:
+        raise TopicError(f"name the database, as in postgresql://user:password@host/database, or set {VARIABLE}")
+    return url
+
+
+def create(arguments: argparse.Namespace) -> int:
+    with open_database(url_of(arguments.url), may_create=True) as database, database.transaction():
+        for statement in database.dialect.creation():
+            database.execute(statement)
+    print("The outbox's tables exist")
+    return 0
+
+
+def print_sql(arguments: argparse.Namespace) -> int:
+    print(*(f"{statement};" for statement in DIALECTS[arguments.database].creation()), sep="\n")
+    return 0
+
+
+def print_status(arguments: argparse.Namespace) -> int:
+    try:
+        with open_database(url_of(arguments.url)) as database:
+            found = status.read_status(database)
+    except TopicError as error:
+        print(json.dumps({"verdict": "UNKNOWN", "reason": str(error)}) if arguments.json else f"UNKNOWN: {error}")
+        return status.UNKNOWN
+    code, reason = found.verdict(arguments.max_age)
+    if arguments.json:
+        totals = {"waiting": found.waiting, "oldest_seconds": found.oldest_seconds, "set_aside": found.set_aside}
+        print(json.dumps({"verdict": _VERDICTS[code], "reason": reason, **totals, **dataclasses.asdict(found)}))
+        return code
+    print(f"{_VERDICTS[code]}: {found.waiting} waiting, {found.set_aside} set aside; {reason}")
+    for line in found.lines():
+        print(line if line.isprintable() else ascii(line)[1:-1])
+    return code
+
+
+def retry(arguments: argparse.Namespace) -> int:
+    with open_database(url_of(arguments.url)) as database:
+        print(f"Rows that wait again: {status.retry(database, arguments.rows or [])}")
+    return 0
+
+
+def discard(arguments: argparse.Namespace) -> int:
+    with open_database(url_of(arguments.url)) as database:
+        print(f"Rows that are deleted: {status.discard(database, arguments.rows or [])}")
+    return 0

@@ -1,0 +1,187 @@
+"""The relay's connection to the database. It keeps nothing in a session, so it works behind a pool such as PgBouncer."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Self
+
+from chronik._topics.errors import TopicError
+from chronik._topics.outbox.tables import CREATE_ADVICE, POSTGRESQL, SQLITE, Dialect, styled
+from chronik._topics.outbox.using import Connection, Rows, is_missing_table
+
+_URL = re.compile(r"(?P<kind>[a-z0-9]+)(\+\w+)?://(?P<rest>.*)", re.DOTALL)
+_EXAMPLES = "write postgresql://user:password@host/database, or sqlite:///path"
+_CONNECTING = {
+    "connect_timeout": "5",
+    "keepalives_idle": "5",
+    "keepalives_interval": "2",
+    "keepalives_count": "3",
+    "tcp_user_timeout": "15000",
+    "application_name": "chronik outbox",
+    "client_encoding": "utf8",
+}
+"""Unless the URL says otherwise. Without them, a database whose machine is lost would be noticed after hours."""
+_BEGIN = """begin isolation level read committed;
+set local idle_in_transaction_session_timeout = '5s';
+set local synchronous_commit = on;
+set local enable_seqscan = off;
+set local enable_bitmapscan = off;
+set local enable_sort = off;
+set local jit = off"""
+"""A relay that is paused must lose its locks, and a plan must be on disk before it is sent.
+
+The statistics of a queue are always wrong, so the planner must take the indexes. Else each round could sort the whole backlog.
+"""
+
+
+class DatabaseError(TopicError):
+    """`is_final`: only a person can end it."""
+
+    def __init__(self, text: str, is_final: bool = False) -> None:
+        super().__init__(text)
+        self.is_final = is_final
+
+
+class Database:
+    """A context manager for any number of threads, which take turns. The parameters of statements are question marks. Raises DatabaseError."""
+
+    dialect: Dialect
+    _begin = ""
+    _errors: tuple[type[Exception], ...] = ()
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._driver: Any = None
+
+    def execute(self, statement: str, *parameters: object) -> Rows:
+        with self._lock:
+            try:
+                return self._execute(statement, parameters)
+            except self._errors as error:
+                raise _failure(error) from None
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        with self._lock:
+            try:
+                self.execute(self._begin)
+                yield
+                self.execute("commit")
+            except BaseException:
+                with suppress(DatabaseError):
+                    self.execute("rollback")
+                raise
+
+    def _execute(self, statement: str, parameters: tuple[object, ...]) -> Rows:
+        raise NotImplementedError
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            if self._driver is not None:
+                self._driver.close()
+
+
+class Borrowed(Database):
+    """The connection of a test, whose transactions the test begins and ends. The driver's errors stay what they are."""
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__()
+        self.dialect = connection.dialect
+        self._connection = connection
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        yield
+
+    def _execute(self, statement: str, parameters: tuple[object, ...]) -> Rows:
+        rows = self._connection.execute(statement, [parameters] if parameters else [])
+        return [[bytes(one) if isinstance(one, memoryview) else one for one in row] for row in rows]
+
+
+class _Sqlite(Database):
+    dialect = SQLITE
+    _begin = "begin immediate"
+    _errors = (sqlite3.Error,)
+
+    def __init__(self, path: Path, may_create: bool) -> None:
+        super().__init__()
+        if not may_create and not path.is_file():
+            raise DatabaseError(f"there is no file {path}; an absolute path has four slashes, as in sqlite:////srv/shop.db", is_final=True)
+        try:
+            self._driver = sqlite3.connect(path, timeout=10, isolation_level=None, check_same_thread=False)
+        except sqlite3.Error as error:
+            raise DatabaseError(f"{path}: {error}", is_final=True) from None
+
+    def _execute(self, statement: str, parameters: tuple[object, ...]) -> Rows:
+        return list(self._driver.execute(statement, parameters))
+
+
+class _Postgres(Database):
+    dialect = POSTGRESQL
+    _begin = _BEGIN
+
+    def __init__(self, url: str) -> None:
+        super().__init__()
+        try:
+            import psycopg
+        except ImportError:
+            raise DatabaseError("the relay needs a driver for PostgreSQL: pip install 'psycopg[binary]'", is_final=True) from None
+        self._errors = (psycopg.Error,)
+        self._driver = _connect(url)
+        self._cursor = self._driver.cursor()
+
+    def _execute(self, statement: str, parameters: tuple[object, ...]) -> Rows:
+        self._cursor.execute(styled(statement, "format"), parameters or None, binary=bool(parameters))
+        return self._cursor.fetchall() if self._cursor.pgresult.nfields else []  # type: ignore[no-any-return]
+
+
+def open_database(url: str, may_create: bool = False) -> Database:
+    """`url`: as libpq or SQLAlchemy take it. No error repeats its password."""
+    found = _URL.fullmatch(url.strip())
+    if found is None:
+        raise DatabaseError(f"the database's address is not a URL; {_EXAMPLES}", is_final=True)
+    if found["kind"] in ("postgres", "postgresql", "postgis"):
+        return _Postgres(f"postgresql://{found['rest']}")
+    if found["kind"] == "sqlite":
+        return _Sqlite(Path(found["rest"].removeprefix("/").partition("?")[0]).absolute(), may_create)
+    raise DatabaseError(f"the outbox works with PostgreSQL and SQLite, but this database is {found['kind']}; {_EXAMPLES}", is_final=True)
+
+
+def _connect(url: str) -> Any:
+    import psycopg
+
+    escaping = "write special characters of a password with percent signs"
+    try:
+        given = psycopg.conninfo.conninfo_to_dict(url)
+    except psycopg.Error as error:
+        unknown = re.search(r'invalid URI query parameter: "\w+"', str(error))  # the other texts quote the URL
+        raise DatabaseError(unknown[0] if unknown else f"the database's URL is not valid; {escaping}", is_final=True) from None
+    is_split_in_password = "@" in f"{given.get('host')}{given.get('dbname')}" or not re.fullmatch(r"[\d,]*", str(given.get("port", "")))
+    if is_split_in_password:
+        raise DatabaseError(f"the database's URL is not valid; {escaping}", is_final=True)
+    settings = psycopg.conninfo.make_conninfo("", **(_CONNECTING | given))
+    was_running = psycopg.pq.PGconn.ping(settings.encode()) == psycopg.pq.Ping.OK
+    try:
+        return psycopg.connect(settings, autocommit=True, prepare_threshold=None)
+    except psycopg.Error as error:
+        raise DatabaseError(f"the database: {_first_line(error)}", is_final=was_running) from None
+
+
+def _failure(error: Exception) -> DatabaseError:
+    if is_missing_table(error):
+        return DatabaseError(f"the database: {_first_line(error)}. {CREATE_ADVICE}", is_final=True)
+    code = getattr(error, "sqlstate", None) or getattr(error, "sqlite_errorname", "")
+    is_final = code.startswith(("42", "25006", "SQLITE_NOTADB", "SQLITE_READONLY"))  # a right is missing, or it is a standby
+    return DatabaseError(f"the database: {_first_line(error)}", is_final)
+
+
+def _first_line(error: Exception) -> str:
+    return str(error).partition("\n")[0]

@@ -1,0 +1,40 @@
+"""Looks for a batch in a partition's log, when the broker's memory of its producer cannot say whether it is there."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.fetch import FetchOptions
+from chronik._kafka.client.consuming.fetcher import Fetcher
+from chronik._kafka.client.errors import UnreachableError
+from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.protocol.primitives import Buffer
+from chronik._kafka.records.batch import HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
+
+_UNCOMMITTED = FetchOptions(wait_ms=2000, partition_bytes=4 << 20, isolation=0)
+
+
+def find_batch(client: Client, tp: TopicPartition, floor: int, producer: tuple[int, int]) -> bool | None:
+    """Whether the partition has a batch of this producer id and epoch at `floor` or later. None: retention has deleted where it may have been."""
+    first, end = (list_offsets(client, {tp: which})[tp] for which in (EARLIEST, LATEST))
+    offset = max(floor, first)
+    with Fetcher(client, _UNCOMMITTED) as fetcher:
+        while offset < end:
+            batches = [one for _, found in fetcher.fetch({tp: offset}) for one in _batches(found.records or b"")]
+            if not batches:
+                raise UnreachableError(f"the records of {tp[0]}-{tp[1]} from offset {offset} have not arrived")
+            if any(own == producer for own, _ in batches):
+                return True
+            offset = batches[-1][1]
+    return None if first > floor else False
+
+
+def _batches(records: Buffer) -> Iterator[tuple[tuple[int, int], int]]:
+    """Yield the producer of each batch, and the offset after it."""
+    position = 0
+    while position + HEADER_BYTES <= len(records):
+        base_offset, length, _, _, _, _, last_delta, _, _, producer_id, epoch, _, _ = HEADER.unpack_from(records, position)
+        yield (producer_id, epoch), base_offset + last_delta + 1
+        position += LOG_OVERHEAD_BYTES + length

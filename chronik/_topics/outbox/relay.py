@@ -1,0 +1,202 @@
+"""The relay: waits for the lease, and then runs rounds for each topic that has rows, until it is stopped. No topic waits for another."""
+
+from __future__ import annotations
+
+import logging
+import os
+import secrets
+import socket
+import threading
+from collections import deque
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from math import inf
+
+from chronik._clock import monotonic
+from chronik._kafka.client.errors import ClientError, RefusedError
+from chronik._kafka.client.retries import is_retriable
+from chronik._kafka.errors import ErrorCode
+from chronik._topics.errors import TopicError, explained
+from chronik._topics.link import Destination, Link, link_to
+from chronik._topics.outbox.database import Database, DatabaseError, open_database
+from chronik._topics.outbox.lease import RENEWAL_S, Lease, LeaseLostError
+from chronik._topics.outbox.rounds import TopicRelay
+from chronik._topics.outbox.store import Store
+
+log = logging.getLogger("chronik")
+
+CLUSTER = Destination(None, None, timeout_s=15)
+THREADS = 8
+POLL_S_MIN = 0.005
+POLL_S_MAX = 0.05
+STANDBY_S = 0.5
+BACKOFF_S_MAX = 1.0
+LASTING_S = 5.0
+"""An error that outlasts an election is reported."""
+OFFER_S = 15.0
+REMINDER_S = 60.0
+
+
+class Relay:
+    """`run` blocks, and any thread may call `stop`."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._link = link_to(CLUSTER)
+        self._name = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(2)}"
+        self._stopping = threading.Event()
+        self._has_begun = False
+
+    def run(self) -> None:
+        """Waits through outages. Raises TopicError if the database or the cluster refuses it at the start."""
+        self._check_login()
+        reported_s = -inf
+        while not self._stopping.is_set():
+            try:
+                with open_database(self._url) as database:
+                    self._serve(database)
+            except DatabaseError as error:
+                if error.is_final and not self._has_begun:
+                    raise
+                if monotonic() - reported_s > REMINDER_S:
+                    reported_s = monotonic()
+                    log.warning("Outbox: %s. The relay keeps trying", error)
+                self._stopping.wait(STANDBY_S)
+
+    def stop(self) -> None:
+        """The rounds that have begun are finished."""
+        self._stopping.set()
+
+    def _check_login(self) -> None:
+        """A relay that stands by would not notice a wrong password until it is needed."""
+        try:
+            with self._link.client() as client:
+                client.metadata([])
+        except ClientError as error:
+            if not is_retriable(error):
+                raise TopicError(explained(error)) from None
+            log.warning("Outbox: %s. The relay keeps trying", explained(error))
+
+    def _serve(self, database: Database) -> None:
+        while not self._stopping.is_set():
+            lease = Lease(database, self._name)
+            if not self._wait_for(lease):
+                return
+            log.info("Outbox: relaying to %s", self._link.name)
+            try:
+                _Tenure(Store(database, lease), self._link).run(self._stopping)
+                lease.release()
+            except LeaseLostError:
+                log.warning("Outbox: another relay has taken over")
+
+    def _wait_for(self, lease: Lease) -> bool:
+        is_taken = lease.maybe_take()
+        self._has_begun = True
+        if not is_taken:
+            log.info("Outbox: standing by, because another relay is at work")
+        while not is_taken and not self._stopping.wait(STANDBY_S):
+            is_taken = lease.maybe_take()
+        return is_taken
+
+
+@dataclass
+class _Trouble:
+    """The rounds of a topic have failed since `since_s`."""
+
+    error: Exception
+    since_s: float
+    retry_at_s: float = 0.0
+    reported_s: float = -inf
+
+
+class _Tenure:
+    """The work of a relay for as long as it has the lease. The rounds run on other threads, so that the lease is renewed meanwhile."""
+
+    def __init__(self, store: Store, link: Link) -> None:
+        self._store = store
+        self._link = link
+        self._clients = deque(link.client() for _ in range(THREADS))
+        self._topics: dict[str, TopicRelay] = {}
+        self._running: dict[str, Future[int]] = {}
+        self._troubles: dict[str, _Trouble] = {}
+        self._renewed_s = -inf
+        self._stored_s = monotonic()
+
+    def run(self, stopping: threading.Event) -> None:
+        threads = ThreadPoolExecutor(THREADS, "chronik-outbox")
+        try:
+            while not stopping.is_set():
+                self._turn(threads, stopping)
+        finally:
+            threads.shutdown(cancel_futures=True)
+            for client in self._clients:
+                client.close()
+
+    def _turn(self, threads: ThreadPoolExecutor, stopping: threading.Event) -> None:
+        for topic in [name for name, running in self._running.items() if running.done()]:
+            self._conclude(topic, self._running.pop(topic))
+        began_s = monotonic()
+        waiting = self._store.waiting_topics()
+        now_s = monotonic()
+        self._troubles = {topic: trouble for topic, trouble in self._troubles.items() if topic in waiting}
+        self._maybe_renew(now_s)
+        for topic in waiting:
+            is_resting = topic in self._troubles and now_s < self._troubles[topic].retry_at_s
+            if topic not in self._running and not is_resting:
+                self._running[topic] = threads.submit(self._run_round, self._relay_of(topic))
+        pause_s = self._pause_s(now_s, now_s - began_s)
+        if self._running:
+            wait(self._running.values(), pause_s, FIRST_COMPLETED)
+        else:
+            stopping.wait(pause_s)
+
+    def _pause_s(self, now_s: float, query_s: float) -> float:
+        """Short while rows arrive. Deleted rows slow the query down until a vacuum, and then it must not keep the database busy."""
+        pause_s = min(max((now_s - self._stored_s) / 50, POLL_S_MIN), POLL_S_MAX)
+        return min(max(pause_s, 4 * query_s), RENEWAL_S)
+
+    def _relay_of(self, topic: str) -> TopicRelay:
+        if topic not in self._topics:
+            self._topics[topic] = TopicRelay(topic, self._store, self._link.schemas)
+        return self._topics[topic]
+
+    def _run_round(self, relay: TopicRelay) -> int:
+        client = self._clients.pop()
+        try:
+            return relay.run_round(client)
+        finally:
+            self._clients.append(client)
+
+    def _conclude(self, topic: str, finished: Future[int]) -> None:
+        try:
+            if finished.result():
+                self._stored_s = monotonic()
+        except (ClientError, OSError) as error:
+            self._note_trouble(topic, error, monotonic())
+            return
+        ended = self._troubles.pop(topic, None)
+        if ended is not None and ended.reported_s > -inf:
+            log.info("Outbox: the rows of topic %s are sent again", topic)
+
+    def _note_trouble(self, topic: str, error: Exception, now_s: float) -> None:
+        trouble = self._troubles.setdefault(topic, _Trouble(error, now_s))
+        lasted_s = now_s - trouble.since_s
+        trouble.error = error
+        trouble.retry_at_s = now_s + min(POLL_S_MAX + lasted_s / 10, BACKOFF_S_MAX)
+        is_worth_a_line = lasted_s >= LASTING_S or not is_retriable(error)
+        if is_worth_a_line and now_s - trouble.reported_s > REMINDER_S:
+            trouble.reported_s = now_s
+            log.warning("Outbox: the rows of topic %s wait: %s", topic, explained(error))
+
+    def _maybe_renew(self, now_s: float) -> None:
+        """A relay that cannot reach the cluster offers the lease to the others, whose network or password may be better."""
+        if now_s - self._renewed_s < RENEWAL_S:
+            return
+        self._renewed_s = now_s
+        reported = [trouble for trouble in self._troubles.values() if trouble.reported_s > -inf]
+        is_cut_off = any(_may_be_own(trouble.error) and now_s - trouble.since_s > OFFER_S for trouble in reported)
+        self._store.lease.renew(explained(reported[0].error) if reported else None, is_cut_off)
+
+
+def _may_be_own(error: Exception) -> bool:
+    return not isinstance(error, RefusedError) or error.code == ErrorCode.SASL_AUTHENTICATION_FAILED

@@ -1,0 +1,117 @@
+"""What an operator sees of the outbox, and the two things that an operator does with rows that are set aside."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from chronik._topics.errors import TopicError
+from chronik._topics.outbox.database import Database
+from chronik._topics.outbox.lease import LEASE_S
+from chronik._topics.outbox.store import HELD
+
+SHOWN_MAX = 20
+RELAY_LOST_S = 2 * LEASE_S
+"""By then, a relay that stands by would have taken over."""
+OK, WARNING, CRITICAL, UNKNOWN = range(4)
+"""The exit codes of Nagios's plugins."""
+
+
+@dataclass
+class TopicStatus:
+    """`set_aside` includes the rows that are held back by another one."""
+
+    topic: str
+    waiting: int
+    oldest_seconds: float
+    set_aside: int
+
+
+@dataclass
+class RefusedRow:
+    id: int
+    topic: str
+    error: str
+
+
+@dataclass
+class Status:
+    """`relay`: the one at work, if there is any. `problem`: why it cannot send. `refused`: the first rows that are set aside."""
+
+    relay: str | None
+    problem: str | None
+    topics: list[TopicStatus]
+    refused: list[RefusedRow]
+
+    @property
+    def waiting(self) -> int:
+        return sum(one.waiting for one in self.topics)
+
+    @property
+    def oldest_seconds(self) -> float:
+        return max((one.oldest_seconds for one in self.topics), default=0.0)
+
+    @property
+    def set_aside(self) -> int:
+        return sum(one.set_aside for one in self.topics)
+
+    def verdict(self, age_s_max: float) -> tuple[int, str]:
+        """An exit code, and its reason."""
+        if self.relay is None:
+            return CRITICAL, "no relay is running; start `chronik outbox URL`"
+        if self.oldest_seconds > age_s_max:
+            return CRITICAL, f"rows have waited for more than {age_s_max:g} s"
+        if self.problem is not None:
+            return WARNING, "the relay cannot send some rows"
+        if self.set_aside:
+            return WARNING, "rows are set aside; mend the cause and run `chronik outbox retry`, or `chronik outbox discard`"
+        return OK, "a relay is running"
+
+    def lines(self) -> Iterator[str]:
+        if self.relay is not None:
+            yield f"relay: {self.relay}"
+        if self.problem is not None:
+            yield f"problem: {self.problem}"
+        for one in self.topics:
+            age = f", the oldest for {one.oldest_seconds:.1f} s" if one.waiting else ""
+            yield f"topic {one.topic}: {one.waiting} waiting{age}, {one.set_aside} set aside"
+        for row in self.refused:
+            yield f"row {row.id} of topic {row.topic}: {row.error}"
+
+
+def read_status(database: Database) -> Status:
+    now_s = database.dialect.now_s
+    relays = database.execute(f"select owner, problem from chronik_outbox_relay where abs({now_s} - renewed) <= {RELAY_LOST_S}")
+    counts = database.execute(
+        f"""select topic, count(*) filter (where error is null), {now_s} - min({database.dialect.created_s}) filter (where error is null),
+        count(error) from chronik_outbox group by topic order by topic"""
+    )
+    topics = [TopicStatus(topic, waiting, max(age_s or 0.0, 0.0), aside) for topic, waiting, age_s, aside in counts]
+    refused = database.execute(f"select id, topic, error from chronik_outbox where error <> ? order by id limit {SHOWN_MAX}", HELD)
+    owner, problem = relays[0] if relays else (None, None)
+    return Status(owner, problem, topics, [RefusedRow(*row) for row in refused])
+
+
+def retry(database: Database, ids: Sequence[int]) -> int:
+    """Let rows that are set aside wait again, in their old order: those with `ids`, or all that were refused. Returns their number."""
+    return _release(database, "update chronik_outbox set error = null", ids)
+
+
+def discard(database: Database, ids: Sequence[int]) -> int:
+    """Delete rows that are set aside: those with `ids`, or all that were refused. Returns their number."""
+    return _release(database, "delete from chronik_outbox", ids)
+
+
+def _release(database: Database, change: str, ids: Sequence[int]) -> int:
+    """All rows that are held back wait again, too. The relay holds back those whose cause remains."""
+    chosen = f"where error is not null and {database.dialect.ids}" if ids else "where error <> ?"
+    parameters = [json.dumps(ids) if ids else HELD]
+    with database.transaction():
+        database.execute("update chronik_outbox_relay set id = id")  # the lock of `Lease.transaction`
+        ((count,),) = database.execute(f"select count(*) from chronik_outbox {chosen}", *parameters)
+        if count < len(set(ids)):
+            raise TopicError(f"only {count} of these {len(set(ids))} rows are set aside, so nothing was changed; see `chronik outbox status`")
+        database.execute(f"{change} {chosen}", *parameters)
+        database.execute("update chronik_outbox set error = null where error = ?", HELD)
+    return int(count)

@@ -1,0 +1,88 @@
+"""The tables of the outbox, and the pieces of SQL in which the two databases differ."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+INSERT = "insert into chronik_outbox (topic, key, value, headers, value_schema) values (?, ?, ?, ?, ?)"
+NewRow = tuple[str, bytes | None, bytes | None, str | None, str | None]
+CREATE_ADVICE = "Create the outbox's tables with `chronik outbox create`, or with chronik.create_outbox in a migration"
+KEY_PREFIX = "1, 200"
+"""The part of a key that is indexed. PostgreSQL limits the size of an index entry."""
+
+
+class Dialect(NamedTuple):
+    """`now_s`, `created_s`: Unix times. `ids`: a condition on `id`, whose parameter is a JSON array."""
+
+    name: str
+    row_id: str
+    binary: str
+    created: str
+    storage: str
+    now_s: str
+    created_s: str
+    ids: str
+
+    def creation(self) -> list[str]:
+        """The statements that create the tables. They may be repeated."""
+        return [
+            f"""create table if not exists chronik_outbox (
+    id {self.row_id},
+    topic varchar(249) not null,
+    key {self.binary},
+    value {self.binary},
+    headers text,
+    value_schema text,
+    created {self.created},
+    error text
+){self.storage}""",
+            "create index if not exists chronik_outbox_waiting on chronik_outbox (topic, id) where error is null",
+            f"create index if not exists chronik_outbox_aside on chronik_outbox (topic, substr(key, {KEY_PREFIX})) where error is not null",
+            """create table if not exists chronik_outbox_plan (
+    topic varchar(249) primary key,
+    plan text not null,
+    made double precision not null
+)""",
+            """create table if not exists chronik_outbox_relay (
+    id integer primary key,
+    owner text not null,
+    token text not null,
+    renewed double precision not null,
+    is_offered boolean not null,
+    problem text
+)""",
+        ]
+
+
+POSTGRESQL = Dialect(
+    name="postgresql",
+    row_id="bigint generated always as identity primary key",
+    binary="bytea",
+    created="timestamptz not null default clock_timestamp()",
+    storage=" with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000)",
+    now_s="date_part('epoch', clock_timestamp())",
+    created_s="date_part('epoch', created)",
+    ids="id = any(translate(?, '[]', '{}')::bigint[])",
+)
+_SQLITE_NOW_S = "((julianday('now') - 2440587.5) * 86400)"
+SQLITE = Dialect(
+    name="sqlite",
+    row_id="integer primary key autoincrement",
+    binary="blob",
+    created=f"real not null default {_SQLITE_NOW_S}",
+    storage="",
+    now_s=_SQLITE_NOW_S,
+    created_s="created",
+    ids="id in (select value from json_each(?))",
+)
+DIALECTS = {one.name: one for one in (POSTGRESQL, SQLITE)}
+
+
+def styled(statement: str, style: str) -> str:
+    """`statement`, whose parameters are question marks, in one of the DB-API's styles, or SQLAlchemy's `numeric_dollar`."""
+    if style == "qmark":
+        return statement
+    if style != "numeric_dollar":
+        return statement.replace("?", "%s")
+    first, *others = statement.split("?")
+    return first + "".join(f"${number}{text}" for number, text in enumerate(others, 1))

@@ -1,0 +1,161 @@
+"""Runs statements on the application's own connection, inside its transaction. It imports no driver that the application has not."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from typing import Any, NamedTuple
+
+from chronik._topics.outbox.tables import CREATE_ADVICE, DIALECTS, INSERT, POSTGRESQL, SQLITE, Dialect, NewRow, styled
+
+Parameters = Sequence[Sequence[object]]
+"""Those of each execution of a statement. Empty: it runs once, and has none."""
+Rows = list[Sequence[Any]]
+
+_SUPPORTED = "Django's connection, a session or connection of SQLAlchemy, or a connection of psycopg, psycopg2, asyncpg, sqlite3 or aiosqlite"
+_ASYNC_SESSIONS = ("sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection")
+_ASYNC_SCOPED = ("sqlalchemy.ext.asyncio", "async_scoped_session")
+_ASYNC_DRIVERS = (("psycopg", "AsyncConnection"), ("asyncpg", "Connection"), ("aiosqlite", "Connection"))
+
+
+class Connection(NamedTuple):
+    """A blocking connection. The parameters of a statement are question marks."""
+
+    dialect: Dialect
+    execute: Callable[[str, Parameters], Rows]
+
+
+def create_outbox(connection: object) -> None:
+    """Create the tables of the outbox unless they exist. Call it in a migration, or in the setup of tests. It does not commit.
+
+    Args:
+        connection: any that `send` takes as `using`, such as `schema_editor.connection` in Django, or `op.get_bind()` in Alembic.
+    """
+    found = connection_of(connection)
+    for statement in found.dialect.creation():
+        found.execute(statement, ())
+
+
+def insert(using: object, rows: Sequence[NewRow]) -> None:
+    found = connection_of(using)
+    with _advised():
+        found.execute(INSERT, rows)
+
+
+async def ainsert(using: Any, rows: Sequence[NewRow]) -> None:
+    if is_a(using, *_ASYNC_SCOPED):
+        using = using()
+    if is_a(using, *_ASYNC_SESSIONS):
+        await using.run_sync(insert, rows)
+    elif _is_django(using):
+        from asgiref.sync import sync_to_async
+
+        await sync_to_async(insert)(using, rows)  # on the thread of Django's other queries
+    else:
+        with _advised():
+            await _insert_with_driver(using, rows)
+
+
+async def _insert_with_driver(using: Any, rows: Sequence[NewRow]) -> None:
+    if is_a(using, "psycopg", "AsyncConnection"):
+        async with using.cursor() as cursor:
+            await cursor.executemany(styled(INSERT, "format"), rows)
+    elif is_a(using, "asyncpg", "Connection"):
+        await using.executemany(styled(INSERT, "numeric_dollar"), rows)
+    elif is_a(using, "aiosqlite", "Connection"):
+        await using.executemany(INSERT, rows)
+    else:
+        raise TypeError(f"asend needs an asynchronous connection, but using= is a {_class_of(using)}; call send, or pass {_SUPPORTED}")
+
+
+def connection_of(using: Any) -> Connection:
+    """Raises TypeError for anything but a blocking connection to a supported database."""
+    if _is_django(using):
+        using = sys.modules["django.db"].connections[using] if isinstance(using, str) else using
+        return Connection(_dialect(using.vendor), partial(_execute_on_cursor, using, "format"))
+    if is_a(using, "sqlalchemy.orm", "scoped_session"):
+        using = using()
+    if is_a(using, "sqlalchemy.orm", "Session"):
+        using = _flushed_connection(using)
+    if is_a(using, "sqlalchemy", "Connection"):
+        return Connection(_dialect(using.dialect.name), partial(_execute_with_sqlalchemy, using))
+    if is_a(using, "psycopg", "Connection") or is_a(using, "psycopg2.extensions", "connection"):
+        return Connection(POSTGRESQL, partial(_execute_on_cursor, using, "format"))
+    if is_a(using, "sqlite3", "Connection"):
+        return Connection(SQLITE, partial(_execute_on_cursor, using, "qmark"))
+    if any(is_a(using, *kind) for kind in (_ASYNC_SESSIONS, _ASYNC_SCOPED, *_ASYNC_DRIVERS)):
+        raise TypeError(f"a {_class_of(using)} is asynchronous; call asend, or pass a blocking connection")
+    raise TypeError(f"the outbox needs the connection of your transaction, not a {_class_of(using)}; pass {_SUPPORTED}")
+
+
+def is_a(found: object, module: str, *classes: str) -> bool:
+    return module in sys.modules and isinstance(found, tuple(getattr(sys.modules[module], name) for name in classes))
+
+
+def _is_django(using: object) -> bool:
+    """A text is the alias of a database, as in Django's own `using`."""
+    is_alias = isinstance(using, str) and "django.db" in sys.modules and "://" not in using
+    is_proxy = is_a(using, "django.utils.connection", "ConnectionProxy")
+    return is_alias or is_proxy or is_a(using, "django.db.backends.base.base", "BaseDatabaseWrapper")
+
+
+def _flushed_connection(session: Any) -> Any:
+    """The session's changes go first, so that their locks put the rows of one key in order. SQLAlchemy 2.0 flushes only for its own queries."""
+    from sqlalchemy import table
+    from sqlalchemy.exc import InvalidRequestError
+
+    try:
+        if session.autoflush:
+            session.flush()
+    except InvalidRequestError as error:
+        if "already flushing" not in str(error):  # the caller is a listener of the session
+            raise
+    return session.connection(bind_arguments={"clause": table("chronik_outbox").insert()})  # a session that routes chooses the primary
+
+
+def _execute_with_sqlalchemy(connection: Any, statement: str, parameters: Parameters) -> Rows:
+    result = connection.exec_driver_sql(styled(statement, connection.dialect.paramstyle), list(map(tuple, parameters)) or None)
+    return list(result) if result.returns_rows else []
+
+
+def _execute_on_cursor(connection: Any, style: str, statement: str, parameters: Parameters) -> Rows:
+    with closing(connection.cursor()) as cursor:
+        if len(parameters) > 1:
+            cursor.executemany(styled(statement, style), parameters)
+        else:
+            cursor.execute(styled(statement, style), *parameters)
+        rows = cursor.fetchall() if cursor.description else []
+    return [list(row.values()) if isinstance(row, dict) else row for row in rows]
+
+
+def _dialect(name: str) -> Dialect:
+    if name not in DIALECTS:
+        raise TypeError(f"the outbox works with PostgreSQL and SQLite, but this database is {name}")
+    return DIALECTS[name]
+
+
+def _class_of(found: object) -> str:
+    return f"{type(found).__module__}.{type(found).__qualname__}".removeprefix("builtins.")
+
+
+@contextmanager
+def _advised() -> Iterator[None]:
+    """A driver's error stays what it is, because the application decides by its class whether to repeat the transaction."""
+    try:
+        yield
+    except Exception as error:
+        if is_missing_table(error):
+            error.add_note(CREATE_ADVICE)
+        raise
+
+
+def is_missing_table(error: BaseException | None) -> bool:
+    """Also behind the errors of Django and SQLAlchemy."""
+    while error is not None:
+        code = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+        if code == "42P01" or str(error).startswith("no such table"):
+            return True
+        error = error.__cause__
+    return False

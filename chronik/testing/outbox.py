@@ -1,0 +1,64 @@
+"""Runs the relay's rounds in a test, on the caller's thread, until no row waits."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from chronik._clock import monotonic
+from chronik._kafka.client.errors import ClientError
+from chronik._kafka.client.retries import BACKOFF_S_MAX, is_retriable
+from chronik._topics.errors import explained
+from chronik._topics.link import link_to
+from chronik._topics.outbox.database import Borrowed, Database, open_database
+from chronik._topics.outbox.lease import Lease
+from chronik._topics.outbox.relay import CLUSTER
+from chronik._topics.outbox.rounds import TopicRelay
+from chronik._topics.outbox.status import read_status
+from chronik._topics.outbox.store import Store
+from chronik._topics.outbox.using import connection_of, is_a
+
+__tracebackhide__ = True  # as in `cluster`
+
+
+def relay_all(given: object, check: bool, timeout_s: float) -> None:
+    """See `Cluster.relay`."""
+    with _opened(given) as database:
+        lease = Lease(database, "a test")
+        lease.maybe_take(by_force=True)
+        _drain(Store(database, lease), monotonic() + timeout_s)
+        lease.release()
+        refused = read_status(database).refused
+    if check and refused:
+        raise AssertionError(f"row {refused[0].id} of the outbox is set aside: {refused[0].error}")
+
+
+@contextmanager
+def _opened(given: Any) -> Iterator[Database]:
+    if is_a(given, "sqlalchemy.ext.asyncio", "AsyncEngine"):
+        given = given.url.render_as_string(hide_password=False)
+    if isinstance(given, str) and "://" in given:
+        with open_database(given) as database:
+            yield database
+    elif is_a(given, "sqlalchemy", "Engine"):
+        with given.begin() as connection:
+            yield Borrowed(connection_of(connection))
+    else:
+        yield Borrowed(connection_of(given))
+
+
+def _drain(store: Store, end_s: float) -> None:
+    link = link_to(CLUSTER)
+    relays: dict[str, TopicRelay] = {}
+    with link.client() as client:
+        while topics := store.waiting_topics():
+            if monotonic() > end_s:
+                raise AssertionError(f"rows of topic {topics[0]} still wait in the outbox")
+            try:
+                relays.setdefault(topics[0], TopicRelay(topics[0], store, link.schemas)).run_round(client)
+            except (ClientError, OSError) as error:
+                if not is_retriable(error) or monotonic() + 2 * BACKOFF_S_MAX > end_s:
+                    raise AssertionError(f"rows of topic {topics[0]} wait in the outbox: {explained(error)}") from None
+                time.sleep(BACKOFF_S_MAX)

@@ -1,0 +1,154 @@
+"""`chronik outbox`, as a process."""
+
+import json
+import shutil
+import signal
+import subprocess
+import urllib.request
+from contextlib import contextmanager
+
+import psycopg
+import pytest
+
+import chronik
+from benchmarks.ports import free_ports
+from benchmarks.postgres import AS_NOBODY
+from chronik._topics.outbox import relay
+from tests.topics.outbox.support import Shop, outbox
+from tests.topics.support import CHRONIK, PATIENCE_S, started, values, wait_for_text
+
+pytestmark = pytest.mark.slow
+texts = chronik.Topic("texts", str)
+
+
+@contextmanager
+def relaying(kafka, folder, url, *options, log="log", cluster=None):
+    with started(folder, cluster or kafka.celery_url(), *CHRONIK, "outbox", url, *options, log=log) as process:
+        yield process
+
+
+def metrics(port):
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
+        lines = [line.split() for line in response.read().decode().splitlines() if not line.startswith("#")]
+    return {name.removeprefix("chronik_outbox_"): float(value) for name, value in lines}
+
+
+def test_status_metrics_retry_and_discard(kafka, any_shop, tmp_path):
+    assert "CRITICAL: 0 waiting, 0 set aside; no relay is running" in any_shop.command("status", status=2)
+    port = free_ports(1)[0]
+    with relaying(kafka, tmp_path, any_shop.url, "--metrics", str(port)) as process:
+        any_shop.send(texts, ["first"], key="a")
+        kafka.wait_for(lambda: any_shop.count() == 0, PATIENCE_S)
+        assert any_shop.command("status").startswith("OK")
+        any_shop.send(texts, ["x" * 2_000_000, "second"], key="a")
+        any_shop.execute("insert into chronik_outbox (topic) values ('\x1b[2J')")
+        kafka.wait_for(lambda: any_shop.count("error is not null") == 3, PATIENCE_S)
+        shown = any_shop.command("status", status=1)
+        assert "row 2 of topic texts: " in shown and "max.message.bytes" in shown and "\x1b" not in shown + (tmp_path / "log").read_text()
+        assert metrics(port) == {"database_up": 1, "relay_up": 1, "waiting_rows": 0, "oldest_row_age_seconds": 0, "set_aside_rows": 3}
+        assert "nothing was changed" in any_shop.command("discard", "--row", "2", "--row", "99", status=1)
+        assert "Rows that wait again: 2" in any_shop.command("retry")
+        kafka.wait_for(lambda: any_shop.count("error is not null") == 3, PATIENCE_S)
+        assert "deleted: 2" in any_shop.command("discard", "--all")
+        kafka.wait_for(lambda: any_shop.count() == 0, PATIENCE_S)
+        assert values(texts) == ["first", "second"]
+        with kafka.fail("Produce", "NOT_ENOUGH_REPLICAS"):
+            any_shop.send(texts, ["third"])
+            found = json.loads(any_shop.command("status", "--json", "--max-age", "0", status=2))
+            assert found["waiting"] == metrics(port)["waiting_rows"] == 1 and found["oldest_seconds"] > 0
+        process.terminate()
+        assert process.wait(PATIENCE_S) == 0
+    assert "no relay is running" in any_shop.command("status", status=2)
+
+
+@pytest.mark.chronik(users={"admin": "secret", "relay": "secret"}, acls=True)
+def test_a_topic_without_the_right_waits_and_stops_no_other(kafka, postgres, shop, tmp_path):
+    shop.execute("create user relay; create user writer; grant insert on chronik_outbox to writer")
+    shop.execute("grant select, insert, update, delete on chronik_outbox, chronik_outbox_plan, chronik_outbox_relay to relay")
+    kafka.allow("relay", "WRITE", "CREATE", topic="texts")
+    with psycopg.connect(shop.url.replace("postgres@", "writer@")) as connection:
+        chronik.Topic("secret", str).send_many(["hidden"] * 6000, using=connection)
+        texts.send("open", using=connection)
+    wrong = kafka.celery_url("relay").replace("secret", "wrong")
+    assert "SASL_AUTHENTICATION_FAILED" in outbox(shop.url, cluster=wrong, status=1)
+    assert "permission denied" in outbox(shop.url.replace("postgres@", "writer@"), cluster=kafka.celery_url("relay"), status=1)
+    with relaying(kafka, tmp_path, shop.url.replace("postgres@", "relay@"), cluster=kafka.celery_url("relay")):
+        kafka.wait_for(lambda: shop.count() == 6000 and shop.execute("select problem from chronik_outbox_relay")[0][0], PATIENCE_S)
+        assert "TOPIC_AUTHORIZATION_FAILED" in shop.command("status", "--max-age", "1000", status=1)
+        kafka.allow("relay", "WRITE", "CREATE", topic="secret")
+        kafka.wait_for(lambda: shop.count() == 0, PATIENCE_S)
+    assert len(kafka.records("secret")) == 6000 and len(kafka.records("texts")) == 1
+
+
+def test_a_relay_that_cannot_reach_the_cluster_gives_way(kafka, shop, tmp_path):
+    shop.send(texts, ["a"])
+    with relaying(kafka, tmp_path, shop.url, cluster=f"127.0.0.1:{free_ports(1)[0]}", log="cut"):
+        wait_for_text(kafka, tmp_path / "cut", "relaying to")
+        with relaying(kafka, tmp_path, shop.url):
+            kafka.wait_for(lambda: shop.count() == 0, PATIENCE_S + relay.OFFER_S)
+            wait_for_text(kafka, tmp_path / "cut", "standing by")
+    assert values(texts) == ["a"] and "no broker can be reached" in (tmp_path / "cut").read_text()
+
+
+def test_it_runs_beside_handlers(kafka, tmp_path):
+    shop = Shop(f"sqlite:///{tmp_path}/shop.db")
+    (tmp_path / "app.py").write_text("import chronik\n@chronik.Topic('texts', str).handler(group='a')\ndef show(text): print('got', text)\n")
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "app", "--reload", "--outbox", "sqlite:///shop.db") as process:
+        try:
+            shop.send(texts, ["hello"])
+            wait_for_text(kafka, tmp_path / "log", "got hello")
+        finally:
+            process.send_signal(signal.SIGINT)
+            assert process.wait(PATIENCE_S) == 0
+
+
+def test_wrong_databases_are_named_without_their_password(kafka, postgres, tmp_path):
+    empty = postgres.create_database()
+    cases = {
+        "mysql://root:hunter2@localhost/shop": "this database is mysql",
+        "postgresql://shop:hunter2%zz@127.0.0.1/shop": "percent signs",
+        "postgresql://shop:a@hunter2@127.0.0.1/shop": "percent signs",
+        "postgresql://shop:hunter2/a@127.0.0.1/shop": "percent signs",
+        "postgresql://shop:hunter2@127.0.0.1/shop?ssl_mode=on": "ssl_mode",
+        postgres.url("missing", "postgres:hunter2"): 'database "missing" does not exist',
+        empty: "chronik outbox create",
+        f"sqlite:///{tmp_path}/none.db": "there is no file",
+    }
+    for url, text in cases.items():
+        printed = outbox(url, cluster=kafka.celery_url(), status=1)
+        assert text in printed and "hunter2" not in printed
+    assert outbox("status", empty, status=3).startswith("UNKNOWN")
+    assert "CHRONIK_OUTBOX_URL" in outbox(status=2)
+
+
+def test_the_printed_sql_and_create_make_the_same_tables(kafka, postgres):
+    printed, created = postgres.create_database(), postgres.create_database()
+    with psycopg.connect(printed) as connection:
+        connection.execute(outbox("sql"))
+    outbox("create", created.replace("postgresql", "postgresql+asyncpg"))
+    for url in (printed, created):
+        with psycopg.connect(url) as connection:
+            texts.send("a", using=connection)
+        kafka.relay(url)
+    assert values(texts) == ["a", "a"]
+
+
+def test_two_relays_behind_pgbouncer(kafka, postgres, shop, tmp_path):
+    program = shutil.which("pgbouncer") or pytest.skip("pgbouncer is not installed")
+    port = free_ports(1)[0]
+    settings = f"listen_addr=127.0.0.1\nlisten_port={port}\nunix_socket_dir=\nauth_type=any\npool_mode=transaction\ndefault_pool_size=2"
+    (postgres.home / "pool.ini").write_text(f"[databases]\n* = host=127.0.0.1 port={postgres.port} user=postgres\n[pgbouncer]\n{settings}\n")
+    url = shop.url.replace(str(postgres.port), str(port))
+    with subprocess.Popen([program, "--quiet", postgres.home / "pool.ini"], **AS_NOBODY) as pool:
+        try:
+            with relaying(kafka, tmp_path, url) as first:
+                wait_for_text(kafka, tmp_path / "log", "relaying to")
+                with relaying(kafka, tmp_path, url):
+                    for number in range(40):
+                        shop.send(texts, [str(number)], key="a")
+                        if number == 30:
+                            first.send_signal(signal.SIGSTOP)
+                    kafka.wait_for(lambda: shop.count() == 0, PATIENCE_S)
+        finally:
+            pool.kill()
+    assert values(texts) == list(map(str, range(40)))
