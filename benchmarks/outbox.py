@@ -1,6 +1,6 @@
 """The outbox's relay between a PostgreSQL with its defaults and three nodes. `python -m benchmarks.outbox`
 
-- rate: rows a second from the commit of a backlog until its three partitions have it, and the largest resident memory of the process. The peer is the
+- rate: rows a second from the commit of a backlog until its three partitions have it, with the memory and CPU time of the process. The peer is the
   Debezium recipe of docs/guides/works-with.md, with the same values, and with Java's default compiler. It needs Java, Maven and curl.
 - latency: the median from the start of a commit to the handler, beside that from the start of a direct send. Values come at 20 a second, and
   then so seldom that the relay is idle.
@@ -69,21 +69,22 @@ def debezium(cluster: Cluster, postgres: Postgres, database: psycopg.Connection)
             application.kill()
 
 
-def rate(cluster: Cluster, database: psycopg.Connection, statement: str, topic: str, process: psutil.Process, rows: int) -> tuple[float, float]:
-    """Returns rows a second, and MB."""
+def rate(cluster: Cluster, database: psycopg.Connection, statement: str, topic: str, process: psutil.Process, rows: int) -> list[float]:
+    """Returns rows a second, the largest resident memory in MB, and µs of CPU time for a row."""
     with ClusterSettings(cluster.celery_url()).client(30) as client:
 
         def stored() -> int:
             return sum(list_offsets(client, {(topic, number): LATEST for number in range(3)}, READ_COMMITTED).values())
 
         end = stored() + rows
+        cpu_s = sum(process.cpu_times()[:2])
         database.execute(statement.format(rows))
         began_s = time.perf_counter()
         memory = 0
         while stored() < end:
             memory = max(memory, process.memory_info().rss)
             time.sleep(0.05)
-    measured = rows / (time.perf_counter() - began_s), memory / 1e6
+    measured = [rows / (time.perf_counter() - began_s), memory / 1e6, 1e6 * (sum(process.cpu_times()[:2]) - cpu_s) / rows]
     time.sleep(2)  # for the other side, which reads the same write-ahead log
     return measured
 
@@ -98,8 +99,8 @@ def compare_rates(cluster: Cluster, postgres: Postgres, database: psycopg.Connec
     with debezium(cluster, postgres, database) as peer:
         sides = (OURS, "orders", own), (DEBEZIUM, "shop.public.orders", peer)
         pairs = [[rate(cluster, database, *side, rows) for side in sides] for _ in range(WARM_UPS + rounds)][WARM_UPS:]
-    report("rate", "rows a second", [(ours[0], other[0]) for ours, other in pairs])
-    report("memory", "MB", [(ours[1], other[1]) for ours, other in pairs])
+    for place, (name, unit) in enumerate((("rate", "rows a second"), ("memory", "MB"), ("CPU time", "µs a row"))):
+        report(name, unit, [(ours[place], other[place]) for ours, other in pairs])
 
 
 async def compare_latencies(url: str, rounds: int) -> None:
@@ -154,7 +155,7 @@ def report_idle(own: psutil.Process, postgres: Postgres) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", default="idle,latency,rate")
-    parser.add_argument("--backlog", type=int, default=200_000)
+    parser.add_argument("--backlog", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     rows = arguments.rows.split(",")

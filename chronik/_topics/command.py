@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from importlib import import_module
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from chronik._topics.arguments import parse, without_reload
 from chronik._topics.errors import TopicError
@@ -120,7 +120,7 @@ async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals
 
 
 @asynccontextmanager
-async def _relaying(relay: Relay | None) -> AsyncIterator[list[asyncio.Future[None]]]:
+async def _relaying(relay: Relay | None) -> AsyncIterator[list[asyncio.Future[Any]]]:
     """The relay has a thread of its own, and stops after the handlers, which may write to the outbox."""
     if relay is None:
         yield []

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sqlite3
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -109,10 +108,12 @@ class Borrowed(Database):
 class _Sqlite(Database):
     dialect = SQLITE
     _begin = "begin immediate"
-    _errors = (sqlite3.Error,)
 
     def __init__(self, path: Path, may_create: bool) -> None:
+        import sqlite3  # some builds of Python lack it
+
         super().__init__()
+        self._errors = (sqlite3.Error,)
         if not may_create and not path.is_file():
             raise DatabaseError(f"there is no file {path}; an absolute path has four slashes, as in sqlite:////srv/shop.db", is_final=True)
         try:
@@ -140,7 +141,7 @@ class _Postgres(Database):
 
     def _execute(self, statement: str, parameters: tuple[object, ...]) -> Rows:
         self._cursor.execute(styled(statement, "format"), parameters or None, binary=bool(parameters))
-        return self._cursor.fetchall() if self._cursor.pgresult.nfields else []  # type: ignore[no-any-return]
+        return self._cursor.fetchall() if self._cursor.pgresult.nfields else []
 
 
 def open_database(url: str, may_create: bool = False) -> Database:
@@ -178,7 +179,7 @@ def _connect(url: str) -> Any:
 def _failure(error: Exception) -> DatabaseError:
     if is_missing_table(error):
         return DatabaseError(f"the database: {_first_line(error)}. {CREATE_ADVICE}", is_final=True)
-    code = getattr(error, "sqlstate", None) or getattr(error, "sqlite_errorname", "")
+    code = str(getattr(error, "sqlstate", None) or getattr(error, "sqlite_errorname", ""))
     is_final = code.startswith(("42", "25006", "SQLITE_NOTADB", "SQLITE_READONLY"))  # a right is missing, or it is a standby
     return DatabaseError(f"the database: {_first_line(error)}", is_final)
 

@@ -23,8 +23,9 @@ HELD = "held back by a row with the same key"
 _SIZE = "64 + coalesce(length(key), 0) + coalesce(length(value), 0) + coalesce(length(headers), 0)"
 _IS_HELD = f"""exists (select 1 from chronik_outbox as aside where aside.error is not null and aside.topic = own.topic
     and substr(aside.key, {KEY_PREFIX}) = substr(own.key, {KEY_PREFIX}) and aside.key = own.key)"""
-_WAITING_TOPICS = """with recursive found (name) as (
-    select min(topic) from chronik_outbox where error is null
+_FIRST_TOPIC = "select min(topic) from chronik_outbox where error is null"
+_WAITING_TOPICS = f"""with recursive found (name) as (
+    {_FIRST_TOPIC}
     union all
     select (select min(topic) from chronik_outbox where error is null and topic > name) from found where name is not null
 ) select name from found where name is not null"""
@@ -78,6 +79,8 @@ class Store:
         self._columns = f"id, cast(key as {dialect.binary}), {value} as value, headers, value_schema, {dialect.created_s} as seconds, size"
 
     def waiting_topics(self) -> list[str]:
+        if self._database.execute(_FIRST_TOPIC)[0][0] is None:
+            return []  # an idle relay spares the database the planning of the longer query
         return [name for (name,) in self._database.execute(_WAITING_TOPICS)]
 
     def read(self, topic: str, rows_max: int) -> Page:
