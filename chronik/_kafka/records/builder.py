@@ -61,6 +61,29 @@ def build_batch(
     return batch
 
 
+class Packed(Record):
+    """A finished batch in the place of a record, for a producer: `value` is the batch, which lacks only its producer and checksum."""
+
+    @classmethod
+    def of(cls, records: Buffer, count: int, base_timestamp: int, max_timestamp: int) -> Packed:
+        """`records`: encoded, with the offset deltas 0, 1, 2 …"""
+        length = HEADER_BYTES + len(records) - LOG_OVERHEAD_BYTES
+        header = HEADER.pack(0, length, -1, MAGIC, 0, 0, count - 1, base_timestamp, max_timestamp, NO_PRODUCER_ID, -1, -1, count)
+        return cls(0, max_timestamp, None, b"".join((header, records)))
+
+    @property
+    def length(self) -> int:
+        """The number of its records."""
+        return int(HEADER.unpack_from(self.value or b"")[-1])
+
+    def batch(self, producer: tuple[int, int, int]) -> bytearray:
+        made = bytearray(self.value or b"")
+        fields = HEADER.unpack_from(made)
+        HEADER.pack_into(made, 0, *fields[:-4], *producer, fields[-1])
+        seal(made)
+        return made
+
+
 def gap_batch(base_offset: int, last_offset: int) -> bytearray:
     """Build a batch without records: it tells a consumer that there are none from `base_offset` to `last_offset`."""
     delta = min(last_offset - base_offset, 0x7FFFFFFF)
@@ -94,8 +117,8 @@ def renumbered(records: bytes, count: int) -> bytearray:
         length, start = unsigned(records, end)
         end = start + (length >> 1)
         delta_at = unsigned(records, start + 1)[1]
-        body = records[start:delta_at] + _varint(place) + records[unsigned(records, delta_at)[1] : end]
-        output += _varint(len(body)) + body
+        body = records[start:delta_at] + varint(place) + records[unsigned(records, delta_at)[1] : end]
+        output += varint(len(body)) + body
     return output
 
 
@@ -104,7 +127,7 @@ def _encode(records: Sequence[Record], base_timestamp: int) -> bytes:
     varints, previous, head = _VARINTS, None, b""
     for offset_delta, (_, timestamp, key, value, headers) in enumerate(records):
         if timestamp != previous:
-            previous, head = timestamp, b"\0" + _varint(timestamp - base_timestamp)
+            previous, head = timestamp, b"\0" + varint(timestamp - base_timestamp)
         key_length, value_length = varints[-1 if key is None else len(key)], varints[-1 if value is None else len(value)]
         tail = varints[len(headers)] + b"".join(_field(name.encode()) + _field(content) for name, content in headers) if headers else b"\0"
         body = b"".join((head, varints[offset_delta], key_length, key or b"", value_length, value or b"", tail))
@@ -116,7 +139,7 @@ class _Varints(dict[int, bytes]):
     """Remembers the encodings of small numbers. A lookup costs much less than a call."""
 
     def __missing__(self, number: int) -> bytes:
-        encoded = _varint(number)
+        encoded = varint(number)
         if number < REMEMBERED_MAX:
             self[number] = encoded
         return encoded
@@ -126,10 +149,10 @@ _VARINTS = _Varints()
 
 
 def _field(content: bytes | None) -> bytes:
-    return b"\x01" if content is None else _varint(len(content)) + content
+    return b"\x01" if content is None else varint(len(content)) + content
 
 
-def _varint(number: int) -> bytes:
+def varint(number: int) -> bytes:
     if 0 <= number < 64:
         return (number << 1).to_bytes()
     if 0 <= number < 8192:

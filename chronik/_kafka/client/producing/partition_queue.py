@@ -18,6 +18,7 @@ from chronik._kafka.client.producing.delivery import Delivery, Written
 from chronik._kafka.client.producing.identity import NO_IDENTITY, Identity
 from chronik._kafka.client.retries import is_retriable, may_have_happened
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.builder import Packed
 from chronik._kafka.records.reader import Record
 
 BATCH_BYTES = 512 * 1024
@@ -53,6 +54,12 @@ class Batch:
     data: bytes | None = None
     node: int | None = None
     may_be_stored: bool = False
+
+    @property
+    def packed(self) -> Packed | None:
+        """It is alone in its batch."""
+        first = self.records[0]
+        return first if isinstance(first, Packed) else None
 
 
 class PartitionQueue:
@@ -97,6 +104,8 @@ class PartitionQueue:
         batch = Batch(identity)
         for chunk in self.chunks:
             start = len(batch.records)
+            if isinstance(chunk.records[0], Packed):
+                return batch if start else Batch(identity, chunk.records[:1], {chunk: Span(0, 1)}, size_of(chunk.records[0]))
             for record in chunk.records:
                 size_bytes = size_of(record)
                 if batch.records and batch.size_bytes + size_bytes > self._batch_bytes:
@@ -117,7 +126,7 @@ class PartitionQueue:
         self.batch = None
         self.failure = None
         self.is_resting = False
-        self._identity = batch.identity.after(len(batch.records))
+        self._identity = batch.identity.after(len(batch.records) if batch.packed is None else batch.packed.length)
         for chunk, (start, length) in batch.spans.items():
             del chunk.records[:length]
             if not chunk.records:

@@ -44,6 +44,7 @@ class Producer:
         """Does not wait. `partitions`: one for each record, or None where its key decides. Keep the producer until the delivery has ended.
 
         `on_end` must not block. A caller that relies on it, and does not wait, calls `give_up_overdue` from time to time.
+        If one of `records` is `Packed`, all must be. Each then counts as one in the results.
         """
         if partitions and len(partitions) != len(records):
             raise ValueError(f"{len(records)} records have {len(partitions)} partitions")

@@ -182,7 +182,7 @@ class Sender:
         encoded: dict[PartitionQueue, EncodedBatch] = {}
         for queue, batch in batches.items():
             try:
-                batch.data = batch.data or bytes(build_batch(batch.records, self._codec, batch.identity))
+                batch.data = batch.data or bytes(self._encode(batch))
                 encoded[queue] = EncodedBatch(queue.topic_id, batch.data)
             except Exception as error:  # noqa: BLE001 - the caller whose record is wrong gets it
                 outcomes[queue] = error
@@ -191,6 +191,10 @@ class Sender:
         except Exception as error:  # noqa: BLE001 - the callers get it
             return outcomes | dict.fromkeys(encoded, error)
         return outcomes | {queue: _outcome(queue, results.get(queue.tp)) for queue in encoded}
+
+    def _encode(self, batch: Batch) -> bytearray:
+        packed = batch.packed
+        return build_batch(batch.records, self._codec, batch.identity) if packed is None else packed.batch(batch.identity)
 
     def _conclude(self, node: int, batches: Mapping[PartitionQueue, Batch], outcomes: Mapping[PartitionQueue, Outcome]) -> None:
         now_s = monotonic()
