@@ -19,7 +19,17 @@ def missing() -> str | None:
     """
     if all(map(find_spec, REQUIREMENTS)):
         return None
-    installer = [sys.executable, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", sys.executable]
-    command = shlex.join([*installer, *REQUIREMENTS.values()])
+    command = _installing(REQUIREMENTS)
     with_chronik = "pip install '.[sql]' in a clone, or pip install 'chronik[sql] @ git+URL'"
     return f"SQL needs DuckDB and pyarrow, the extra chronik[sql]. Run: {command} (a new installation gets them by {with_chronik})"
+
+
+def missing_for_export() -> str | None:
+    """The same for the extra `chronik[delta]`."""
+    needed = REQUIREMENTS | {"deltalake": "deltalake>=1.7"}
+    return None if all(map(find_spec, needed)) else f"export needs deltalake, the extra chronik[delta]. Run: {_installing(needed)}"
+
+
+def _installing(requirements: dict[str, str]) -> str:
+    installer = [sys.executable, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", sys.executable]
+    return shlex.join([*installer, *requirements.values()])

@@ -32,10 +32,11 @@ def key_form(schema: pa.Schema, inferred: Form) -> Form:
 
 def value_form(content: list[pa.Field], inferred: Form) -> Form:
     """`content`: the columns for the value, which are `_value` or its fields."""
+    inferred = replace(inferred, has_schemas=True)  # so that the columns for these can be asked for
     if not content:
         return inferred
     if all(field.name != "_value" for field in content):
-        return Form(_reading_type(pa.struct(content), inferred.type, ""), is_decoded=True, note=inferred.note)
+        return replace(inferred, type=_reading_type(pa.struct(content), inferred.type, ""), is_decoded=True)
     if len(content) > 1:
         raise SqlError("query", "the schema has _value and columns for its fields; keep one of the two")
     return _whole_form(content[0], inferred)

@@ -21,6 +21,7 @@ from cli.ctl import (
     data,
     diagnostics,
     doctor,
+    export,
     files,
     group,
     lag,
@@ -46,7 +47,7 @@ from cli.output import discard_output
 
 NAMES = ("kraft-ctl", "chronikctl")
 SECTIONS = {
-    "Everyday": "topic produce consume sql group lag schema config context console",
+    "Everyday": "topic produce consume sql export group lag schema config context console",
     "Health": "status health doctor top nodes partitions replication-status wait-sync",
     "Access": "user acl token quota",
     "Backup and migration": "backup remote mirror",
@@ -142,6 +143,7 @@ def root(
 data.add_to(app)
 data.add_to(topic.app)
 sql.add_to(app)
+export.add_to(app)
 bench.add_to(app)
 cluster.add_to(app)
 lag.add_to(app)

@@ -37,12 +37,16 @@ def run_statements(engine: Engine, text: str, output_format: str) -> Exit:
         try:
             _print(engine, _output(engine, statement, output_format, sys.stdout), sys.stdout)
         except SqlError as error:
-            raise CommandError(_EXITS.get(error.kind, Exit.FAILED), str(error)) from None
+            raise command_error(error) from None
         for warning in engine.warnings():
             print(shown(f"warning: {warning}", sys.stderr), file=sys.stderr)
         if engine.has_hidden_misfits():
             code = Exit.FAILED
     return code
+
+
+def command_error(error: SqlError) -> CommandError:
+    return CommandError(_EXITS.get(error.kind, Exit.FAILED), str(error))
 
 
 def _output(engine: Engine, statement: str, output_format: str, stream: TextIO) -> Generator[str, None, None]:

@@ -1,0 +1,54 @@
+"""`kraft-ctl export`: keeps a Delta table current with a topic."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from cli.ctl.command import RECORDS, Answer, Session, command, pairs
+from cli.ctl.exits import CommandError, Exit, reading, usage
+
+INTERVAL = "30s"
+_STORAGE_HELP = "A setting of the object store, as name=value: aws_endpoint_url=http://minio:9000. Variables such as AWS_ACCESS_KEY_ID act, too."
+_SKIP_HELP = "Go on although records were deleted before their export, or the topic was created again or restored."
+
+
+def add_to(app: typer.Typer) -> None:
+    """Add the command to the top level."""
+    command(app, "export", RECORDS)(export)
+
+
+def export(
+    session: Session,
+    topic: Annotated[str, typer.Argument(help="The topic.")],
+    delta: Annotated[str, typer.Option("--delta", metavar="TABLE", help="The Delta table: a directory, or a URL such as s3://lake/orders.")],
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep the table current until Ctrl-C.")] = False,
+    interval: Annotated[str | None, typer.Option("--interval", help="With --follow: the time between commits.", show_default=INTERVAL)] = None,
+    since: Annotated[str | None, typer.Option("--since", help="Where a new table begins: 2026-12-17T09:30, or 30m (ago).")] = None,
+    skip_gap: Annotated[bool, typer.Option("--skip-gap", help=_SKIP_HELP)] = False,
+    group: Annotated[str | None, typer.Option("--group", help="The group that shows its lag.", show_default="export.TOPIC.ID")] = None,
+    storage: Annotated[list[str] | None, typer.Option("--storage", help=_STORAGE_HELP)] = None,
+    no_registry: Annotated[bool, typer.Option("--no-registry", help="Use no schema registry; a value that names a schema does not fit.")] = False,
+) -> Answer:
+    """Copy the new records of a topic to a Delta table.
+
+    Each committed record becomes one row, also after a crash or beside another export. The position is kept in the table.
+    """
+    from chronik._sql import extra
+    from chronik._values.duration import read_duration_ms
+    from cli.ctl.times import local_now, parse_time
+
+    if interval is not None and not follow:
+        raise usage("--interval needs --follow")
+    with reading("--interval"):
+        interval_s = read_duration_ms(interval or INTERVAL, 1000) / 1000
+    if interval_s <= 0 or not delta.strip():
+        raise usage("--interval must be above 0" if delta.strip() else "--delta is empty; name a directory or a URL")
+    missing = extra.missing_for_export()
+    if missing is not None:
+        raise CommandError(Exit.FAILED, missing)
+    from cli.ctl.export_running import Plan, run
+
+    since_ms = None if since is None else parse_time(since, local_now())
+    return run(session, Plan(topic, delta, pairs(storage, "--storage"), interval_s if follow else None, since_ms, skip_gap, group, not no_registry))

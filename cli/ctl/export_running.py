@@ -1,0 +1,177 @@
+"""Runs `kraft-ctl export`: its rounds, its reports, and the group that shows its lag."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Any, NamedTuple
+
+from chronik._kafka.client.administration import groups
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import ClientError
+from chronik._sql.connecting import PATIENCE_TIMEOUTS, registry_of
+from chronik._sql.errors import GapError, SqlError
+from chronik._sql.export.delta import Lake, StorageError
+from chronik._sql.export.rounds import Export, Tally
+from chronik._sql.kafka_source import KafkaSource, Registry
+from chronik._sql.link import Link
+from cli.ctl.advice import ADVICE
+from cli.ctl.command import Answer, Session
+from cli.ctl.exits import CommandError, Exit
+from cli.ctl.output import counted
+from cli.ctl.sql_running import command_error
+from cli.progress import progress_bar
+from cli.terminal import shown
+
+RETRY_S_MIN = 1.0
+_GAP_ADVICE = "Export to a new table, or go on in this one with --skip-gap"
+
+
+class Plan(NamedTuple):
+    """`interval_s`: None for one round."""
+
+    topic: str
+    uri: str
+    storage: dict[str, str]
+    interval_s: float | None
+    since_ms: int | None
+    skips_gap: bool
+    group: str | None
+    uses_registry: bool
+
+
+def run(session: Session, plan: Plan) -> Answer:
+    settings = session.settings()
+    with session.kafka() as client:
+        registry = registry_of(settings["servers"] or "", settings["registry"], client.access, session.timeout_s, ADVICE)
+        source = KafkaSource(client, _NeededRegistry(registry) if plan.uses_registry else None, ADVICE)
+        runner = _Runner(client, Link(source, PATIENCE_TIMEOUTS * session.timeout_s), plan)
+        try:
+            runner.run()
+        except GapError as error:
+            raise CommandError(Exit.FAILED, f"{error}. {_GAP_ADVICE}") from None
+        except SqlError as error:
+            raise command_error(error) from None
+    return runner.answer()
+
+
+class _NeededRegistry:
+    """A row stays in the table for good. So a missing registry stops the export, where a query would report the record."""
+
+    def __init__(self, registry: Registry | None) -> None:
+        self._registry = registry
+
+    def get(self, *segments: object, **query: str) -> Any:
+        try:
+            if self._registry is None:
+                raise SqlError("no_registry", "no schema registry is known")
+            return self._registry.get(*segments, **query)
+        except SqlError as error:
+            if error.kind != "no_registry" or segments[0] != "schemas":
+                raise
+            advice = "Name it with --registry; if the topic has no schemas, add --no-registry"
+            raise SqlError("unreachable" if self._registry else "query", f"a record names schema {segments[-1]}, but {error}. {advice}") from None
+
+
+class _Runner:
+    def __init__(self, client: Client, link: Link, plan: Plan) -> None:
+        self._client = client
+        self._link = link
+        self._plan = plan
+        self._lake = Lake(plan.uri, plan.storage, plan.topic)
+        self._export = Export(link, plan.topic, self._lake, _warn, self._on_commit, plan.since_ms, plan.skips_gap)
+        self._total = Tally()
+        self._show_progress: Callable[[int, int], None] | None = None
+        self._is_lag_failing = False
+
+    def run(self) -> None:
+        interval_s = self._plan.interval_s
+        if interval_s is None:
+            self._first_round()
+            return
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        try:
+            self._first_round()
+            self._follow(interval_s)
+        except KeyboardInterrupt:
+            self._take_tally()  # the way to end it
+
+    def _first_round(self) -> None:
+        with ExitStack() as stack:
+            self._show_progress = stack.enter_context(progress_bar("exporting", "offsets"))
+            stack.callback(setattr, self, "_show_progress", None)
+            self._round()
+
+    def _follow(self, interval_s: float) -> None:
+        """The first round has shown that the settings are right. So it now waits for brokers and storage as long as it takes."""
+        wait_s = interval_s
+        while True:
+            time.sleep(wait_s)
+            started_s = time.monotonic()
+            try:
+                self._round()
+                wait_s = max(0.0, started_s + interval_s - time.monotonic())
+            except SqlError as error:
+                if error.kind != "unreachable" and not isinstance(error, StorageError):
+                    raise
+                wait_s = max(interval_s, RETRY_S_MIN)
+                _warn(f"{error}. Trying again in {wait_s:g} s")
+
+    def _round(self) -> None:
+        try:
+            self._export.catch_up()
+        finally:
+            self._take_tally()
+        self._publish_lag()
+
+    def _take_tally(self) -> None:
+        tally = self._export.tally
+        self._export.tally = Tally()
+        self._total.add(tally)
+        if tally.misfits:
+            _warn(f"{counted(tally.misfits, 'record')} did not fit, and the table has _error and _raw. The first is at {tally.first_misfit}")
+        if tally.rows and self._plan.interval_s is not None:
+            print(f"{time.strftime('%H:%M:%S')} {counted(tally.rows, 'row')}, version {self._lake.version}", file=sys.stderr, flush=True)
+
+    def _on_commit(self) -> None:
+        done, total = self._link.progress()
+        if self._show_progress is not None:
+            self._show_progress(done, total)
+        if done < total:
+            self._publish_lag()
+
+    def _group(self) -> str | None:
+        """Two tables of one topic have different groups."""
+        table_id = self._lake.table_id
+        return self._plan.group or (table_id and f"export.{self._plan.topic}.{table_id[:8]}")
+
+    def _publish_lag(self) -> None:
+        """The group is only for show: the export never reads it, and does not fail for it."""
+        position = self._lake.position
+        group = self._group()
+        if position is None or group is None:
+            return
+        try:
+            groups.commit(self._client, group, {(self._plan.topic, number): offset for number, offset in enumerate(position.offsets)})
+            self._is_lag_failing = False
+        except ClientError as error:
+            if not self._is_lag_failing:
+                _warn(f"the export works, but `kraft-ctl lag` does not show it: {error}. It needs the right to read group {group}")
+            self._is_lag_failing = True
+
+    def answer(self) -> Answer:
+        position = self._lake.position
+        data = {"topic": self._plan.topic, "table": self._plan.uri, "rows": self._total.rows, "misfits": self._total.misfits}
+        data |= {"version": self._lake.version, "position": position and str(position), "group": self._group()}
+        if position is None:
+            return Answer(data, [f"no record of {self._plan.topic} is exported yet; the table is created with the first"])
+        return Answer(
+            data, [f"exported {counted(self._total.rows, 'record')} of {self._plan.topic} to {self._plan.uri}, version {self._lake.version}"]
+        )
+
+
+def _warn(text: str) -> None:
+    print(shown(f"warning: {text}", sys.stderr), file=sys.stderr, flush=True)

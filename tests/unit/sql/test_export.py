@@ -1,0 +1,262 @@
+"""The rounds of an export, from a cluster in memory to a Delta table in a directory."""
+
+import json
+import random
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+
+import polars
+import pyarrow as pa
+import pytest
+from deltalake import DeltaTable, write_deltalake
+from obstore.store import LocalStore
+
+from chronik._kafka.records.reader import Record
+from chronik._sql.errors import GapError, SqlError
+from chronik._sql.export import rounds
+from chronik._sql.export.delta import Lake, merge_target
+from chronik._sql.export.rounds import Export
+from chronik._sql.link import Link
+from tests.delta_reader import live_files, read_rows
+from tests.memory_source import MemorySource
+
+
+class Scene:
+    def __init__(self, folder):
+        self.source = MemorySource()
+        self.source.create("t", 2)
+        self.path = str(folder / "table")
+        self.warnings = []
+
+    def exporter(self, **options):
+        self.lake = Lake(self.path, {}, "t")
+        return Export(Link(self.source, 0.1), "t", self.lake, self.warnings.append, **options)
+
+    def export(self, *values, **options):
+        """With a new process, as it were."""
+        if values:
+            self.source.produce("t", *values)
+        self.exporter(**options).catch_up()
+
+    def rows(self, *names):
+        frame = polars.read_delta(self.path).sort("_partition", "_offset")
+        return frame.select(names).rows() if len(names) > 1 else frame[names[0]].to_list()
+
+    def avro(self, fields, value):
+        schema = {"type": "record", "name": "R", "fields": [{"name": name, "type": kind} for name, kind in fields.items()]}
+        return self.source.codec.encode(value, self.source.register("t-value", "AVRO", schema))
+
+
+@pytest.fixture
+def scene(tmp_path):
+    return Scene(tmp_path)
+
+
+class KilledError(BaseException):
+    pass
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_exports_that_overtake_each_other_and_die_write_each_record_once(scene, monkeypatch, seed):
+    chance = random.Random(seed)
+    monkeypatch.setattr(rounds, "COMMIT_BYTES", 1)
+    source = scene.source
+    exports = [scene.exporter(), scene.exporter()]
+    written = {}
+    fetch = source.fetch
+
+    def write():
+        partition = chance.randrange(2)
+        is_aborted = chance.random() < 0.2
+        start = source.partitions["t"][partition].end
+        values = [{"n": chance.random(), f"f{chance.randrange(6)}": "x"} for _ in range(chance.choice((1, 5, 600)))]
+        source.append("t", [Record(0, 1000, None, json.dumps(one).encode()) for one in values], partition, aborted=is_aborted)
+        written.update({} if is_aborted else {(partition, start + index): one for index, one in enumerate(values)})
+
+    def disturbed_fetch(*arguments):
+        """The first export has read its position by now."""
+        event = chance.choice(("none", "none", "die", "overtake"))
+        if event == "die":
+            raise KilledError
+        if event == "overtake":
+            source.fetch = fetch
+            write()
+            exports[1].catch_up()
+        return fetch(*arguments)
+
+    for _ in range(12):
+        write()
+        chance.shuffle(exports)
+        source.fetch = disturbed_fetch
+        try:
+            exports[0].catch_up()
+        except KilledError:
+            exports[0] = scene.exporter()
+    source.fetch = fetch
+    exports[0].catch_up()
+    rows = read_rows(LocalStore(scene.path))
+    assert len(rows) == len(written)
+    assert {(row["_partition"], row["_offset"]): {k: v for k, v in row.items() if k[0] != "_" and v is not None} for row in rows} == written
+
+
+def test_new_fields_become_columns_at_any_depth(scene):
+    scene.export({"id": 1, "later": None, "to": {"city": "Ulm"}, "items": [{"a": 1}]})
+    scene.export({"id": 2, "later": 5, "to": {"zip": "01"}, "items": [{"b": True}], "any": [1, "a"]})
+    scene.export({"id": 3, "any": [{"x": 1}]})
+    assert scene.rows("later", "to", "items", "any", "_error") == [
+        (None, {"city": "Ulm", "zip": None}, [{"a": 1, "b": None}], None, None),
+        (5, {"city": None, "zip": "01"}, [{"a": None, "b": True}], ["1", '"a"'], None),
+        (None, None, None, ['{"x":1}'], None),
+    ]
+
+
+def test_a_column_keeps_its_field_whatever_names_follow(scene):
+    scene.export({"ID": 1, "a b": 1, "in": {"X": 1}})
+    scene.export({"id": 2, "a_b": 2, "_key": 2, "in": {"x": 2}, "17": 2, "": 2})
+    scene.export({"ID": 3, "id": 4, "a b": 5, "_key": 6, "in": {"x": 7, "X": 8}, "": 9})
+    assert scene.rows("ID", "id_1", "a_b", "a_b_1", "_key_1", "in", "_1", "_error") == [
+        (1, None, 1, None, None, {"X": 1, "x_1": None}, None, None),
+        (None, 2, None, 2, 2, {"X": None, "x_1": 2}, 2, None),
+        (3, 4, 5, None, 6, {"X": 8, "x_1": 7}, 9, None),
+    ]
+
+
+def test_a_record_that_does_not_fit_is_kept_and_hides_no_new_field(scene):
+    scene.export({"n": 1})
+    export = scene.exporter()
+    scene.source.produce("t", {"n": 10.5}, b"no JSON", b"\xff", b"[]", {"n": 2, "new": "x"})
+    export.catch_up()
+    rows = scene.rows("n", "new", "_error", "_raw")
+    assert rows[1] == (None, None, "value.n: 10.5 does not fit the type BIGINT", {"key": None, "value": b'{"n": 10.5}'})
+    assert (rows[3][3]["value"], rows[5]) == (b"\xff", (2, "x", None, None))
+    assert (export.tally.rows, export.tally.misfits) == (5, 4)
+
+
+def test_types_that_delta_lacks_lose_nothing_and_avro_may_widen(scene):
+    def logical(kind, name, **more):
+        return {"type": kind, "logicalType": name, **more}
+
+    fields = {"n": "int", "f": "float", "at": logical("long", "timestamp-nanos"), "clock": logical("int", "time-millis")}
+    fields |= {"price": logical("bytes", "decimal", precision=4, scale=2), "m": {"type": "map", "values": "int"}}
+    value = {"n": 1, "f": 0.5, "at": 1_000_000_001, "clock": 1500, "price": Decimal("1.25"), "m": {"a": 1}}
+    scene.export(scene.avro(fields, value))
+    fields |= {"n": "long", "f": "double", "local": logical("long", "local-timestamp-millis"), "pay": ["string", "long"]}
+    scene.export(scene.avro(fields, value | {"n": 1 << 40, "f": 0.1, "local": 1000, "pay": 7}))
+    scene.export(scene.avro(fields, value | {"local": 0, "pay": "x"}))
+    second = scene.rows("n", "f", "at", "clock", "price", "local", "pay")[1]
+    times = "1970-01-01 00:00:01.000000001+00", "00:00:01.500000"
+    assert second == (1 << 40, 0.1, *times, Decimal("1.25"), datetime(1970, 1, 1, 0, 0, 1), {"string": None, "long": 7})
+    assert scene.rows("_error", "_schema_id") == [(None, "1"), (None, "2"), (None, "3")]
+    assert "timestampNtz" in DeltaTable(scene.path).protocol().reader_features
+
+
+def test_protobuf_keeps_large_unsigned_numbers(scene):
+    schema_id = scene.source.register("t-value", "PROTOBUF", 'syntax = "proto3"; message M { uint64 a = 1; map<uint32, string> m = 2; }')
+    for _ in range(2):
+        scene.export(scene.source.codec.encode({"a": str((1 << 64) - 1), "m": {"7": "x"}}, schema_id))
+    assert scene.rows("a", "m", "_error") == [((1 << 64) - 1, '{"7":"x"}', None)] * 2
+
+
+def test_an_empty_topic_and_tombstones_fix_no_columns(scene):
+    scene.export()
+    assert scene.lake.version is None
+    scene.export(None)
+    scene.export({"n": 1})
+    assert scene.rows("_tombstone", "n") == [(True, None), (False, 1)]
+
+
+def test_text_values_keys_times_and_headers(scene):
+    scene.source.produce("t", b"plain", key=b"k", headers=[("h", b"1")], timestamp=1001)
+    scene.export()
+    scene.export({"n": 1})
+    moment = datetime(1970, 1, 1, 0, 0, 1, 1000, UTC)
+    assert scene.rows("_key", "_value", "_headers", "_timestamp")[0] == ("k", "plain", [{"key": "h", "value": b"1"}], moment)
+    assert scene.rows("_value")[1] == '{"n": 1}'
+
+
+def test_a_table_that_the_user_has_created_keeps_its_types(scene):
+    DeltaTable.create(scene.path, pa.schema({"total": pa.decimal128(9, 2), "at": pa.timestamp("us", "UTC")}))
+    scene.export({"total": 10, "at": "1970-01-01T00:00:01Z", "more": 1})
+    scene.export({"total": 10.5})
+    assert scene.rows("total", "at", "more", "_error") == [(10, datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC), 1, None), (10.5, None, None, None)]
+
+
+def test_a_table_with_other_rows_is_refused(scene):
+    write_deltalake(scene.path, pa.table({"n": [1]}))
+    with pytest.raises(SqlError, match="has rows that no export of t has written"):
+        scene.export({"n": 1})
+
+
+def test_an_idle_topic_commits_nothing_but_offsets_without_records_are_passed(scene):
+    scene.export({"n": 1})
+    version = scene.lake.version
+    scene.export()
+    assert scene.lake.version == version
+    scene.source.append("t", [Record(0, 0, None, b"{}")], aborted=True)
+    scene.export()
+    scene.source.partitions["t"][0].start = 2
+    scene.export({"n": 2})
+    assert scene.rows("n") == [1, 2]
+
+
+def test_a_gap_stops_the_export_until_it_is_skipped(scene):
+    scene.export({"n": 0})
+    scene.source.produce("t", {"n": 1}, {"n": 2})
+    scene.source.partitions["t"][0].start = 2
+    with pytest.raises(GapError, match="offsets 1 to 1 of partition 0"):
+        scene.export()
+    scene.export(skips_gap=True)
+    scene.source.create("t")
+    with pytest.raises(GapError, match="created again"):
+        scene.export({"n": 3})
+    scene.export(skips_gap=True)
+    scene.export(skips_gap=True)
+    assert (sorted(scene.rows("n")), len(scene.warnings)) == ([0, 2, 3], 2)
+
+
+def test_records_that_are_deleted_during_a_round_are_a_gap(scene):
+    scene.export({"n": 0})
+    fetch = scene.source.fetch
+
+    def late_fetch(*arguments):
+        scene.source.partitions["t"][0].start = 2
+        return fetch(*arguments)
+
+    scene.source.fetch = late_fetch
+    with pytest.raises(GapError, match="offsets 1 to 1"):
+        scene.export({"n": 1}, {"n": 2})
+
+
+def test_since_is_only_for_a_new_table(scene):
+    scene.source.produce("t", {"n": 0}, timestamp=1000)
+    scene.source.produce("t", {"n": 1}, timestamp=5000)
+    scene.export(since_ms=2000)
+    scene.export({"n": 2}, since_ms=2000)
+    assert scene.rows("n") == [1, 2]
+
+
+def test_small_files_are_merged_and_the_position_outlives_the_log(scene):
+    settings = {"delta.checkpointInterval": "10", "delta.logRetentionDuration": "interval 0 seconds"}
+    DeltaTable.create(scene.path, pa.schema({"n": pa.int64()}), configuration=settings)
+    export = scene.exporter()
+    for n in range(55):
+        scene.source.produce("t", {"n": n, "in": {f"f{n // 20}": n}})
+        export.catch_up()
+    scene.export({"n": 55})
+    assert len(live_files(LocalStore(scene.path))) < 32
+    assert not Path(scene.path, f"_delta_log/{1:020}.json").exists()
+    assert scene.rows("n") == sorted(row["n"] for row in read_rows(LocalStore(scene.path))) == list(range(56))
+
+
+def test_a_byte_is_merged_only_a_few_times():
+    sizes, rewritten, rounds_count = [], 0, 20_000
+    for number in range(rounds_count):
+        sizes.append(10_000)
+        target = merge_target(sizes) if number % 16 == 0 else None
+        if target is not None:
+            merged = sum(size for size in sizes if size < min(target, 32 << 20))
+            sizes = [*(size for size in sizes if size >= min(target, 32 << 20)), merged]
+            rewritten += merged
+        assert len(sizes) < 60
+    assert rewritten < 8 * 10_000 * rounds_count
