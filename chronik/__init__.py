@@ -23,14 +23,16 @@ __all__ = [
     "SqlWarning",
     "Topic",
     "TopicError",
+    "WriteError",
     "create_outbox",
     "program",
     "read_topic",
     "running",
     "sql",
+    "write_topic",
 ]
 _HOMES = {
-    **dict.fromkeys(("GapError", "SqlError", "SqlWarning", "read_topic", "sql"), "_sql.api"),
+    **dict.fromkeys(("GapError", "SqlError", "SqlWarning", "WriteError", "read_topic", "sql", "write_topic"), "_sql.api"),
     **dict.fromkeys(("InvalidValueError", "Reject", "Retry", "SendError", "TopicError"), "_topics.errors"),
     **dict.fromkeys(("Running", "running"), "_topics.running"),
     "Record": "_topics.record",
@@ -44,8 +46,10 @@ if TYPE_CHECKING:
     from chronik._sql.api import GapError as GapError
     from chronik._sql.api import SqlError as SqlError
     from chronik._sql.api import SqlWarning as SqlWarning
+    from chronik._sql.api import WriteError as WriteError
     from chronik._sql.api import read_topic as read_topic
     from chronik._sql.api import sql as sql
+    from chronik._sql.api import write_topic as write_topic
     from chronik._topics.errors import InvalidValueError as InvalidValueError
     from chronik._topics.errors import Reject as Reject
     from chronik._topics.errors import Retry as Retry

@@ -1,4 +1,4 @@
-"""`chronik.sql` and `chronik.read_topic`. They import DuckDB and pyarrow when they are called."""
+"""`chronik.sql`, `chronik.read_topic` and `chronik.write_topic`. They import DuckDB and pyarrow when they are called."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from chronik._sql import extra
 from chronik._sql.connecting import PATIENCE_TIMEOUTS, connect, with_arguments
-from chronik._sql.errors import GapError, SqlError, SqlWarning
+from chronik._sql.errors import GapError, SqlError, SqlWarning, WriteError
+from chronik._sql.kafka_source import KafkaSource
 from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.position import Position
 from chronik._sql.report import Report
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
     from chronik._sql.topic_reader import TopicReader
 
-__all__ = ["GapError", "SqlError", "SqlWarning", "read_topic", "run", "sql"]
+__all__ = ["GapError", "SqlError", "SqlWarning", "WriteError", "read_topic", "run", "sql", "write_topic"]
 TIMEOUT_S = 10.0
 
 Moment = str | int | datetime | timedelta
@@ -150,13 +151,61 @@ def read_topic(
     return TopicReader(table, [own_names[name] for name in names], pa.schema(map(whole.field, names)), where)
 
 
+def write_topic(
+    topic: str,
+    data: Any,
+    *,
+    key: str | Sequence[str] | None = None,
+    csv: Mapping[str, object] | None = None,
+    progress: Callable[[int, int], None] | None = None,
+    **connection: Unpack[Connection],
+) -> int:
+    """Write one record for each row: `chronik.write_topic("orders", frame, key="id")`. Returns their number.
+
+    Values get the latest schema of the subject `TOPIC-value`, or else are JSON. A missing topic is created. All rows are encoded before the
+    first is sent, so a SqlError means that nothing was stored. Only its subclass WriteError has rows that were, and names them.
+
+    Args:
+        data: a DataFrame of pandas or polars, an Arrow table or reader, a DuckDB relation, or the path of a CSV, JSON or Parquet file.
+        key: the column of the key, which stays in the value. Several give a JSON object. Default: the column `_key`, if there is one.
+        csv: what a CSV file does not say, such as `{"decimal": "comma", "text": ["zip"]}`.
+        progress: is called with the number of stored rows and their total.
+        connection: as for `chronik.sql`.
+    """
+    _check_extra()
+    import duckdb
+    import pyarrow as pa
+
+    from chronik._sql.loading.files import Files
+    from chronik._sql.loading.inputs import batches_of
+    from chronik._sql.loading.load import Load
+
+    if not isinstance(topic, str):
+        raise TypeError(f"the first argument is the name of the topic, not a {type(topic).__name__}")
+    warn = _warner(2)
+    source, patience_s = _connect(connection)
+    try:
+        with Load(source, topic, patience_s) as load:
+            with Files(csv or {}, warn) as files:
+                try:
+                    rows = batches_of(data, files, warn)
+                    files.check_options_were_used()
+                    load.encode(rows.schema, rows, [key] if isinstance(key, str) else key or (), lambda *_: None)
+                except (duckdb.Error, pa.ArrowException, OSError) as error:
+                    raise SqlError("failed", f"the rows cannot be read: {error}") from error
+            load.send(progress or (lambda *_: None))
+            return load.rows
+    finally:
+        source.close()
+
+
 def _check_extra() -> None:
     text = extra.missing()
     if text is not None:
         raise ImportError(text)
 
 
-def _connect(connection: Connection) -> tuple[Source, float]:
+def _connect(connection: Connection) -> tuple[KafkaSource, float]:
     """Also returns how long a scan waits for a broker."""
     for name in connection.keys() - Connection.__optional_keys__:
         nearest = get_close_matches(name, [*Connection.__optional_keys__, "since", "last", "sample"], 1)

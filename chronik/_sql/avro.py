@@ -142,7 +142,7 @@ class _Compiler:
         compiled = self.compile(schema, namespace, around, place)
         if place not in self._given_unions or isinstance(schema, list) or compiled.type == NULL:
             return compiled
-        name = _branch_names({0: schema})[0]
+        name = branch_names({0: schema})[0]
         return Compiled(pa.struct({name: compiled.type}), _in_field(name, compiled.read))
 
     def _count(self, types: int) -> None:
@@ -189,7 +189,7 @@ class _Compiler:
             return Compiled(only.type, _union_reader([one.read for one in branches]), flat)
         if place:
             self.unions.add(place)
-        names = _branch_names({index: schemas[index] for index in filled})
+        names = branch_names({index: schemas[index] for index in filled})
         reads = [_in_field(names[index], one.read) if index in filled else one.read for index, one in enumerate(branches)]
         return Compiled(pa.struct({names[index]: one.type for index, one in filled.items()}), _union_reader(reads))
 
@@ -198,7 +198,7 @@ def _primitive(kind: str) -> Compiled:
     return _PRIMITIVES[kind]._replace(flat=None if kind == "null" else Flat(kind))
 
 
-def _branch_names(schemas: dict[int, Any]) -> dict[int, str]:
+def branch_names(schemas: dict[int, Any]) -> dict[int, str]:
     """The names of the types without their namespaces; where that is ambiguous, with their index in the union."""
     names = {index: _name_of(one).rpartition(".")[2] for index, one in schemas.items()}
     listed = list(names.values())

@@ -16,6 +16,7 @@ import duckdb
 
 from chronik._sql.errors import SqlError
 from chronik._sql.link import PATIENCE_S, Link
+from chronik._sql.loading.pointer import check_writes_no_topic
 from chronik._sql.names import Mention, Name, defines, mentions, split_statements, table_names
 from chronik._sql.pitfalls import Pitfalls
 from chronik._sql.relation import adopt
@@ -120,6 +121,7 @@ class Engine:
         """Register the topics that a statement names, and return it with these names in quotes. Executes nothing."""
         if _SHOW_TOPICS.fullmatch(statement):
             return f"select unnest([{', '.join(map(_string, self.topics()))}]::varchar[]) as name"
+        check_writes_no_topic(statement, self.connection, self.topics, self._report.note)
         data = statement.encode()
         views = dict(self._in_definitions)
         uses = []

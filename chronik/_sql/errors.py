@@ -31,5 +31,18 @@ class GapError(SqlError):
         self.args = (text,)
 
 
+class WriteError(SqlError):
+    """`write_topic` has failed while it sent. `stored` and `unknown` are ranges of rows, counted from 0; no other row is in the topic.
+
+    Rows are `unknown` if their broker has not answered, so that the topic may have them.
+    """
+
+    def __init__(self, kind: Kind, text: str, stored: list[range], unknown: list[range]) -> None:
+        super().__init__(kind, text)
+        self.args = (kind, text, stored, unknown)
+        self.stored = stored
+        self.unknown = unknown
+
+
 class SqlWarning(UserWarning):
     """A result lacks something: records do not fit their columns or are left out, or a column is not what the query takes it for."""

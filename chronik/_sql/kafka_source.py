@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
 import msgspec
@@ -76,6 +76,18 @@ class KafkaSource:
 
     def close(self) -> None:
         self._client.close()
+
+    @property
+    def client(self) -> Client:
+        return self._client
+
+    @property
+    def registry(self) -> Registry | None:
+        return self._registry
+
+    def asking(self) -> AbstractContextManager[None]:
+        """For a user of `client`: it raises SqlError in place of the client's errors."""
+        return self._asking()
 
     # -- records --------------------------------------------------------------------------------------------------
 

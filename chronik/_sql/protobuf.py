@@ -114,7 +114,7 @@ class _Compiler:
             return Compiled(pa.map_(key.type, item.type), lambda message: {key: get_item(one) for key, one in take(message).items()})
         item = self._item(field, around)
         get = item.get
-        if _is_repeated(field):
+        if is_repeated(field):
             return Compiled(pa.list_(item.type), lambda message: list(take(message) if get is None else map(get, take(message))))
         value: Get = take if get is None else lambda message: get(take(message))
         if field.has_presence and field.is_extension:
@@ -155,7 +155,7 @@ def _same(value: Any) -> Any:
     return value
 
 
-def _is_repeated(field: Any) -> bool:
+def is_repeated(field: Any) -> bool:
     """Protobuf 7 has removed `label`, and version 5 lacks `is_repeated`."""
     return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == field.LABEL_REPEATED)
 

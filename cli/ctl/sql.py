@@ -7,14 +7,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from cli.ctl.command import RECORDS, Answer, Session, command
+from cli.ctl.command import RECORDS, Answer, Session, command, pairs
 from cli.ctl.exits import CommandError, Exit, reading, usage
 
 if TYPE_CHECKING:
+    from chronik._sql.engine import Engine
+    from chronik._sql.kafka_source import KafkaSource
     from chronik._sql.window import Window
 
 FORMATS = ("text", "csv", "json")
 _FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, csv, or json with one object a line.")]
+_CSV_HELP = "With --into: what a CSV file does not say. The names are decimal, text, null, encoding, delimiter, skip, footer and names."
 _FLAGS = tuple(one.replace(annotation=_FormatFlag) if one.name == "output_format" else one for one in RECORDS)
 
 
@@ -29,6 +32,9 @@ def sql(
     since: Annotated[str | None, typer.Option("--since", help="Only records from a time on: 2026-12-17T09:30, or 30m (ago).")] = None,
     last: Annotated[int | None, typer.Option("--last", help="Only the newest records of each topic.", min=0)] = None,
     sample: Annotated[str, typer.Option("--sample", help="Records that determine the columns of JSON without a schema, or all.")] = "4000",
+    into: Annotated[str | None, typer.Option("--into", metavar="TOPIC", help="Write the rows of the last statement to this topic.")] = None,
+    key: Annotated[list[str] | None, typer.Option("--key", metavar="COLUMN", help="With --into: the column of the key; may be repeated.")] = None,
+    csv: Annotated[list[str] | None, typer.Option("--csv", metavar="NAME=VALUE", help=_CSV_HELP)] = None,
     print_settings: Annotated[bool, typer.Option("--print-settings", hidden=True)] = False,
 ) -> Answer | None:
     """Query topics as tables.
@@ -38,6 +44,8 @@ def sql(
     """
     if print_settings:
         return _settings(session)
+    if into is None and (key or csv):
+        raise usage(f"{'--key' if key else '--csv'} needs --into")
     from chronik._sql import extra
 
     missing = extra.missing()
@@ -54,8 +62,11 @@ def sql(
     settings = session.settings()
     with session.kafka() as client:
         registry = registry_of(settings["servers"] or "", settings["registry"], client.access, session.timeout_s, ADVICE)
-        engine = Engine(KafkaSource(client, registry, ADVICE), window, patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
+        source = KafkaSource(client, registry, ADVICE)
+        engine = Engine(source, window, patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
         try:
+            if into is not None:
+                return _into(session, engine, source, query, into, key or [], csv or [])
             if query is None and sys.stdin.isatty():
                 prompt(engine, session.output_format, lambda: _window(since, last, sample))
                 return None
@@ -63,6 +74,19 @@ def sql(
         finally:
             engine.connection.close()
     raise typer.Exit(code)
+
+
+def _into(session: Session, engine: Engine, source: KafkaSource, query: str | None, topic: str, key: list[str], csv: list[str]) -> Answer:
+    from chronik._sql.connecting import PATIENCE_TIMEOUTS
+    from cli.ctl.sql_into import run_into
+
+    if session.output_format == "csv" or (query is None and sys.stdin.isatty()):
+        raise usage("--into needs a query, such as \"from 'orders.csv'\", and prints no CSV")
+    options = pairs(csv, "--csv")
+    for name in options.keys() & {"text", "null"}:  # these may be repeated
+        options[name] = ",".join(value for one in csv for value in pairs([one], "--csv").values() if one.startswith(name))
+    text = _standard_input() if query in (None, "-") else query or ""
+    return run_into(engine, source, PATIENCE_TIMEOUTS * session.timeout_s, text, topic, key, options)
 
 
 def _window(since: str | None, last: int | None, sample: str) -> Window:

@@ -25,7 +25,8 @@ def test_a_star_imports_the_public_names_also_without_the_extra_for_sql():
     done = subprocess.run([sys.executable, "-c", code], cwd=CHECKOUT, capture_output=True, text=True, check=False)
     of_topics = {"Topic", "Record", "Records", "running", "Running", "Retry", "Reject", "TopicError", "SendError", "InvalidValueError"}
     of_topics.add("create_outbox")
-    assert set(done.stdout.split()) == {"__builtins__", "program", "sql", "read_topic", "GapError", "SqlError", "SqlWarning", *of_topics}, done.stderr
+    of_sql = {"sql", "read_topic", "write_topic", "GapError", "SqlError", "SqlWarning", "WriteError"}
+    assert set(done.stdout.split()) == {"__builtins__", "program", *of_sql, *of_topics}, done.stderr
 
 
 @pytest.mark.slow

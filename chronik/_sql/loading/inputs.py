@@ -1,0 +1,84 @@
+"""What `write_topic` takes as rows: DataFrames, Arrow's objects, relations and files."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import duckdb
+import pyarrow as pa
+from pyarrow import types
+
+from chronik._sql.errors import SqlError
+from chronik._sql.fixing import fitted, is_list
+from chronik._sql.loading.files import Files
+from chronik._sql.types import JSON
+
+BATCH_ROWS = 16_384
+_GUESSING = re.compile(r"\bread_(csv|json|ndjson)\w*\s*\(|\.(csv|tsv|json|jsonl|ndjson)(\.gz)?['\"]", re.IGNORECASE)
+_NAMES_TYPES = re.compile(r"\b(all_varchar|columns|read_\w+_objects)\b", re.IGNORECASE)
+
+
+def batches_of(data: Any, files: Files, warn: Callable[[str], None]) -> pa.RecordBatchReader:
+    """Raises SqlError and TypeError. Reading raises the errors of the library that has the data."""
+    if isinstance(data, str | os.PathLike):
+        return files.reader(os.fspath(data))
+    if isinstance(data, duckdb.DuckDBPyRelation):
+        if guesses_types(data.sql_query()):
+            warn("DuckDB guesses the types of this CSV or JSON file, and may change long numbers and dates; pass the file's path instead")
+        return of_relation(data)
+    pandas = sys.modules.get("pandas")
+    if pandas is not None and isinstance(data, pandas.DataFrame):
+        return _of_pandas(data).to_reader()
+    polars = sys.modules.get("polars")
+    if polars is not None and isinstance(data, polars.LazyFrame):
+        data = data.collect()
+    if hasattr(data, "__arrow_c_stream__"):
+        return data if isinstance(data, pa.RecordBatchReader) else pa.RecordBatchReader.from_stream(data)
+    raise TypeError(f"the data is a {type(data).__name__}, but must be a DataFrame, an Arrow table or reader, a DuckDB relation, or a file's path")
+
+
+def guesses_types(query: str) -> bool:
+    return _GUESSING.search(query) is not None and _NAMES_TYPES.search(query) is None
+
+
+def _of_pandas(frame: Any) -> pa.Table:
+    """An index with a name is data, as after `groupby`."""
+    named = [name for name in frame.index.names if name is not None and name not in frame.columns]
+    frame = frame.reset_index(named) if named else frame
+    arrays = []
+    for name, column in frame.items():
+        try:
+            arrays.append(pa.array(column, from_pandas=True))
+        except (pa.ArrowException, OverflowError) as error:
+            raise SqlError("query", f"column {name} has no single type ({error}); convert it, for example with astype('string')") from None
+    return pa.table(arrays, names=list(map(str, frame.columns)))
+
+
+def of_relation(relation: duckdb.DuckDBPyRelation) -> pa.RecordBatchReader:
+    """DuckDB gives Arrow its JSON as text, which would become a string in the record."""
+    kinds = relation.types
+    names = relation.columns
+    reader = relation.to_arrow_reader(BATCH_ROWS)
+    schema = pa.schema([(name, _with_json(field.type, kind)) for name, field, kind in zip(names, reader.schema, kinds, strict=True)])
+
+    def batches() -> Iterator[pa.RecordBatch]:
+        for batch in reader:
+            yield pa.RecordBatch.from_arrays(list(map(fitted, batch.columns, schema.types)), schema=schema)
+
+    return pa.RecordBatchReader.from_batches(schema, batches())
+
+
+def _with_json(kind: pa.DataType, own: Any) -> pa.DataType:
+    if "JSON" not in str(own):
+        return kind
+    if str(own) == "JSON":
+        return JSON
+    if types.is_struct(kind):
+        return pa.struct([(field.name, _with_json(field.type, child)) for field, (_, child) in zip(kind, own.children, strict=True)])
+    if types.is_map(kind):
+        return pa.map_(kind.key_type, _with_json(kind.item_type, own.children[1][1]))
+    return pa.list_(_with_json(kind.value_type, own.children[0][1])) if is_list(kind) else kind

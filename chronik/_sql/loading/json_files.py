@@ -1,0 +1,132 @@
+"""Reads JSON files as rows, with the types that a topic of the same values would have: all digits stay, and a text stays a text.
+
+A file has one value on each line, or one array, or one object.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+from pyarrow import types
+
+from chronik._sql import json_values
+from chronik._sql.arrays import convert
+from chronik._sql.errors import SqlError
+from chronik._sql.loading.text_files import open_text
+from chronik._sql.shapes import Shape
+from chronik._sql.types import JSON, for_sql, settled
+
+BATCH_ROWS = 4096
+_ITEMS = msgspec.json.Decoder(list[msgspec.Raw])
+
+
+def json_batches(paths: list[str], note: Callable[[str], None], progress: Callable[[int], None]) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+    """Values that are not all objects, or whose names SQL cannot tell apart, are whole in `_value`. Raises SqlError."""
+    shape = Shape()
+    rows = 0
+    for values in _batches(paths):
+        shape.add(values)
+        rows += len(values)
+        progress(rows)
+        if None in values:
+            shape.open()
+    kind = _exact(settled(shape.type()))
+    if kind == JSON or not types.is_struct(kind):
+        kind = JSON
+        if rows:
+            note(f"the values of {paths[0]} are not objects whose fields can be columns, so each is whole in the column _value")
+    schema = pa.schema({"_value": JSON} if kind == JSON else kind)
+    return schema, (_converted(values, kind, schema) for values in _batches(paths))
+
+
+def _exact(kind: pa.DataType) -> pa.DataType:
+    """JSON where SQL would rename a field."""
+    if types.is_list(kind):
+        return pa.list_(_exact(kind.value_type))
+    if not types.is_struct(kind):
+        return kind
+    return pa.struct({field.name: _exact(field.type) for field in kind}) if for_sql(kind).names == kind.names else JSON
+
+
+def _converted(values: list[Any], kind: pa.DataType, schema: pa.Schema) -> pa.RecordBatch:
+    array, problems = convert(values, JSON, kind)
+    for problem in problems.values():
+        raise SqlError("failed", f"a value cannot be kept exactly, or the file has changed while it was read: value{problem}")
+    return pa.record_batch([array] if kind == JSON else array.flatten(), schema=schema)
+
+
+def _batches(paths: list[str]) -> Iterator[list[Any]]:
+    values = chain.from_iterable(map(_values, paths))
+    while batch := list(islice(values, BATCH_ROWS)):
+        yield batch
+
+
+def _values(path: str) -> Iterator[Any]:
+    with open_text(path, None, "save it as UTF-8") as text:
+        lines = ((number, line) for number, line in enumerate(text, 1) if not line.isspace())
+        head = list(islice(lines, 2))
+        if not head:
+            raise SqlError("failed", f"{path} is empty")
+        _, first = head[0]
+        if _is_json(first) and (len(head) > 1 or not first.lstrip().startswith("[")):
+            for number, line in chain(head, lines):
+                yield _decoded(line, path, number)
+            return
+    with open_text(path, None, "save it as UTF-8") as text:
+        document = text.read()
+    if not document.lstrip().startswith("["):
+        yield _decoded(document, path, 1)
+        return
+    try:
+        items = _ITEMS.decode(document)
+    except json_values.DECODE_ERRORS as error:
+        raise _malformed(document, path, 1, error) from None
+    for index, item in enumerate(items, 1):
+        yield _decoded(bytes(item).decode(), f"{path}, item {index}", None)
+
+
+def _is_json(text: str) -> bool:
+    try:
+        msgspec.json.decode(text, type=msgspec.Raw)
+    except json_values.DECODE_ERRORS:
+        return False
+    return True
+
+
+def _decoded(text: str, path: str, line: int | None) -> Any:
+    """A decoder keeps only the last value of a name. Then the value has fewer colons than its text, and the slower parser looks."""
+    try:
+        value = json_values.decoder().decode(text)
+        if "\\u" in text or json_values.encode(value).count(b":") != text.count(":"):
+            json.loads(text, object_pairs_hook=_check_names, parse_int=str, parse_float=str)
+    except json_values.DECODE_ERRORS as error:
+        raise _malformed(text, path, line, error) from None
+    return value
+
+
+def _check_names(pairs: list[tuple[str, Any]]) -> None:
+    names = [name for name, _ in pairs]
+    if len(set(names)) < len(names):
+        raise ValueError(f"an object has the name {next(name for name in names if names.count(name) > 1)} twice")
+
+
+def _malformed(text: str, path: str, line: int | None, error: Exception) -> SqlError:
+    """Python's parser knows the line, and accepts NaN."""
+    reason = str(error)
+    try:
+        json.loads(text, parse_int=str, parse_constant=_refuse_constant)
+    except json.JSONDecodeError as found:
+        line = line and line + min(found.lineno, text.rstrip().count("\n") + 1) - 1
+        reason = f"it is not JSON at column {found.colno}: {found.msg}. A file has one value on each line, or one array"
+    except (ValueError, RecursionError) as found:
+        reason = str(found)
+    return SqlError("failed", f"{path}{f', line {line}' if line else ''}: {reason}")
+
+
+def _refuse_constant(name: str) -> None:
+    raise ValueError(f"JSON has no {name}; write null instead")

@@ -1,0 +1,188 @@
+"""Writes the values of an Arrow array as JSON with all their digits, a column at a time. No I/O.
+
+Times are ISO 8601 texts, and bytes are base64. What JSON cannot hold raises UnwritableError.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import types
+
+from chronik._sql.fixing import is_bytes, is_list, is_text, parts_of
+from chronik._sql.json_values import DECODE_ERRORS, encode
+
+TEXT = pa.large_string()
+_PLAIN_BYTES = bytes(byte for byte in range(32, 256) if byte not in b'"\\')
+_DIGITS = {"s": 0, "ms": 3, "us": 6, "ns": 9}
+_ISO_YEAR = r"^\d{4}-"
+_CHECK = msgspec.json.Decoder(msgspec.Raw).decode
+
+Pieces = list[str | pa.Array]
+"""Literal texts and arrays of texts, which are joined row by row."""
+
+
+class UnwritableError(ValueError):
+    """A value or a type has no form in a record. `path`: the column, and the fields inside it."""
+
+    def __init__(self, text: str, path: str = "") -> None:
+        super().__init__(text)
+        self.path = path
+
+    def inside(self, name: str) -> UnwritableError:
+        return UnwritableError(str(self), f"{name}.{self.path}" if self.path else name)
+
+
+def json_texts(array: pa.Array) -> pa.Array:
+    """A null is the text `null`."""
+    return _joined(_pieces(array), len(array))
+
+
+def plain_texts(array: pa.Array) -> pa.Array:
+    """Texts and times without quotes, and other values as JSON. Nulls stay."""
+    array = decoded(array)
+    texts = _bare_texts(array)
+    return pc.if_else(array.is_valid(), json_texts(array), None) if texts is None else texts
+
+
+def decoded(array: pa.Array) -> pa.Array:
+    """Without the layouts that only save memory."""
+    if types.is_dictionary(array.type):
+        return array.dictionary.cast(TEXT).take(array.indices) if is_text(array.type.value_type) else array.dictionary_decode()
+    if types.is_run_end_encoded(array.type):
+        return pc.run_end_decode(array)
+    if types.is_fixed_size_list(array.type):
+        return array.cast(pa.large_list(array.type.value_type))
+    return array
+
+
+def _pieces(array: pa.Array) -> Pieces:
+    array = decoded(array)
+    if array.null_count == len(array):
+        return ["null"]
+    pieces = _of_values(array)
+    if not array.null_count:
+        return pieces
+    return [pc.if_else(array.is_valid(), _joined(pieces, len(array)), pa.scalar("null", TEXT))]
+
+
+def _of_values(array: pa.Array) -> Pieces:
+    """The pieces of null rows mean nothing."""
+    kind = array.type
+    texts = _bare_texts(array)
+    if texts is not None:
+        return ['"', _escaped(texts), '"']
+    if types.is_integer(kind) or types.is_boolean(kind) or types.is_decimal(kind):
+        return [array.cast(TEXT)]
+    if types.is_floating(kind):
+        return [_floats(array)]
+    if types.is_struct(kind):
+        return _objects(array)
+    if types.is_map(kind) or is_list(kind):
+        return _containers(array)
+    if is_bytes(kind):
+        return ['"', _each(array, lambda data: b64encode(data).decode()), '"']
+    if isinstance(kind, pa.JsonType):
+        return [_checked_json(array.storage)]
+    if isinstance(kind, pa.Bool8Type):
+        return _of_values(array.storage.cast(pa.bool_()))
+    raise UnwritableError(f"the type {kind} has no form in JSON; cast the column to text")
+
+
+def _bare_texts(array: pa.Array) -> pa.Array | None:
+    """None unless JSON has the values as strings. Bytes have no such text."""
+    kind = array.type
+    if is_text(kind):
+        return array.cast(TEXT)
+    if types.is_timestamp(kind) or types.is_date(kind):
+        is_zoned = types.is_timestamp(kind) and kind.tz is not None
+        texts = (array.cast(pa.timestamp(kind.unit)) if is_zoned else array).cast(TEXT)
+        if pc.match_substring_regex(texts, _ISO_YEAR).false_count:
+            raise UnwritableError("a date is infinite, or outside the years 0 to 9999; cast the column to text")
+        return _joined([pc.replace_substring(texts, " ", "T"), "Z" if is_zoned else ""], len(array))
+    if types.is_time(kind):
+        return array.cast(TEXT)
+    if types.is_duration(kind):
+        return _each(array.cast(pa.int64()), lambda count: f"{'-' * (count < 0)}PT{Decimal(abs(count)).scaleb(-_DIGITS[kind.unit]):f}S")
+    if types.is_interval(kind):
+        return _each(array, lambda one: f"P{one.months}M{one.days}DT{Decimal(one.nanoseconds).scaleb(-9):f}S")
+    return _each(array, str) if isinstance(kind, pa.UuidType) else None
+
+
+def _each(array: pa.Array, text_of: Callable[[Any], str]) -> pa.Array:
+    return pa.array([None if one is None else text_of(one) for one in array.to_pylist()], TEXT)
+
+
+def _escaped(texts: pa.Array) -> pa.Array:
+    """Most columns have nothing to escape, which one pass over their bytes shows."""
+    special = set(bytes(data_of(texts)).translate(None, _PLAIN_BYTES))
+    for character in sorted(map(chr, special), key=lambda one: one != "\\"):
+        texts = pc.replace_substring(texts, character, encode(character).decode()[1:-1])
+    return texts
+
+
+def _floats(array: pa.Array) -> pa.Array:
+    """A whole number keeps its point, so that it is read as a float again."""
+    if pc.is_finite(array.cast(pa.float64())).false_count:
+        raise UnwritableError("JSON has no NaN or infinity; make these values null, or cast the column to text")
+    texts = (array.cast(pa.float32()) if array.type == pa.float16() else array).cast(TEXT)
+    has_point = pc.or_(pc.match_substring(texts, "."), pc.match_substring(texts, "e"))
+    if not has_point.false_count:
+        return texts
+    return _joined([texts, pc.if_else(has_point, pa.scalar("", TEXT), pa.scalar(".0", TEXT))], len(texts))
+
+
+def _objects(array: pa.Array) -> Pieces:
+    names = array.type.names
+    if len(set(names)) < len(names):
+        raise UnwritableError("two columns have this name; rename one", next(name for name in names if names.count(name) > 1))
+    pieces: Pieces = ["{"]
+    for index, (name, field) in enumerate(zip(names, array.flatten(), strict=True)):
+        try:
+            pieces += [f"{',' if index else ''}{encode(name).decode()}:", *_pieces(field)]
+        except UnwritableError as error:
+            raise error.inside(name) from None
+    return [*pieces, "}"]
+
+
+def _containers(array: pa.Array) -> Pieces:
+    offsets, items = parts_of(array)
+    is_map = types.is_map(array.type)
+    pieces = ['"', _escaped(plain_texts(items.field(0))), '":', *_pieces(items.field(1))] if is_map else _pieces(items)
+    lists = pa.LargeListArray.from_arrays(offsets, _joined(pieces, len(items)))
+    return ["{" if is_map else "[", pc.binary_join(lists, pa.scalar(",", TEXT)), "}" if is_map else "]"]
+
+
+def _checked_json(texts: pa.Array) -> pa.Array:
+    """DuckDB also takes NaN and trailing commas for JSON."""
+    for text in filter(lambda one: one is not None, texts.to_pylist()):
+        try:
+            _CHECK(text)
+        except DECODE_ERRORS as error:
+            raise UnwritableError(f"{text[:60]} is not JSON: {error}") from None
+    return texts.cast(TEXT)
+
+
+def _joined(pieces: Pieces, count: int) -> pa.Array:
+    merged: Pieces = []
+    for piece in pieces:
+        if isinstance(piece, str) and merged and isinstance(merged[-1], str):
+            merged[-1] += piece
+        else:
+            merged.append(piece)
+    if len(merged) == 1:
+        return pa.repeat(pa.scalar(merged[0], TEXT), count) if isinstance(merged[0], str) else merged[0]
+    return pc.binary_join_element_wise(*(pa.scalar(one, TEXT) if isinstance(one, str) else one for one in [*merged, ""]))
+
+
+def data_of(values: pa.Array) -> memoryview:
+    """The bytes of all elements of a large string or binary array."""
+    _, offsets, data = values.buffers()
+    bounds = memoryview(offsets).cast("B")[8 * values.offset : 8 * (values.offset + len(values) + 1)].cast("q")
+    return memoryview(data or b"").cast("B")[bounds[0] : bounds[-1]]

@@ -1,0 +1,123 @@
+"""Sends encoded records, and knows at each moment which rows are stored.
+
+One chunk is on its way at a time. So after a failure all rows before that chunk are stored, and none after it.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from chronik._kafka.client.errors import TOO_LARGE, RefusedError, UnknownResultError
+from chronik._kafka.client.producing.delivery import Delivery
+from chronik._kafka.client.producing.partition_queue import BATCH_BYTES
+from chronik._kafka.client.producing.producer import Producer
+from chronik._kafka.records.builder import Packed
+from chronik._sql.loading.packing import pack, partitions_of
+
+TICK_S = 0.5
+
+
+class _Pack(NamedTuple):
+    """`rows`: the places of its records in the chunk."""
+
+    partition: int
+    packed: Packed
+    rows: pa.Array
+
+
+class _Flight(NamedTuple):
+    """The rows of the present chunk that are on their way. Until `delivery` has an element, it is unknown whether they were sent."""
+
+    packs: list[_Pack]
+    delivery: list[Delivery]
+
+
+class Sending:
+    """The state is replaced in single steps, so `account` is right after an interruption at any line."""
+
+    def __init__(self, producer: Producer, topic: str, partitions: int) -> None:
+        self._producer = producer
+        self._topic = topic
+        self._partitions = partitions
+        self._batch_bytes = BATCH_BYTES
+        self._turn = random.randrange(partitions)
+        self._state: tuple[int, tuple[_Flight, ...]] = (0, ())
+        """The number of rows in finished chunks, and the attempts at the present one."""
+
+    def send(self, chunks: Iterable[pa.RecordBatch], on_progress: Callable[[int], None]) -> None:
+        """Raises ClientError."""
+        for chunk in chunks:
+            self._turn += 1
+            partitions = partitions_of(chunk["key"], self._partitions, self._turn % self._partitions)
+            rows = pc.sort_indices(partitions)
+            while len(rows):
+                rows = self._attempt(list(self._packs(chunk, partitions, rows)))
+            self._state = (self._state[0] + len(chunk), ())
+            on_progress(self._state[0])
+
+    def _packs(self, chunk: pa.RecordBatch, partitions: pa.Array, rows: pa.Array) -> Iterable[_Pack]:
+        """`rows` are sorted by partition."""
+        runs = pc.run_end_encode(partitions.take(rows))
+        parts = chunk.take(rows)
+        now_ms = int(1000 * time.time())
+        start = 0
+        for partition, end in zip(runs.values.to_pylist(), runs.run_ends.to_pylist(), strict=True):
+            for packed in pack(parts[start:end], self._batch_bytes, now_ms):
+                yield _Pack(partition, packed, rows[start : start + packed.length])
+                start += packed.length
+
+    def _attempt(self, packs: list[_Pack]) -> pa.Array:
+        """Returns the rows that are to be sent again, in smaller batches."""
+        flight = _Flight(packs, [])
+        has_ended = threading.Event()
+        self._state = (self._state[0], (*self._state[1], flight))
+        delivery = self._producer.send(self._topic, [one.packed for one in packs], [one.partition for one in packs], lambda _: has_ended.set())
+        flight.delivery.append(delivery)
+        while not has_ended.wait(TICK_S):  # an interruption of the delivery's own wait would drop records
+            self._producer.give_up_overdue()
+        failed = [(one, result) for one, result in zip(packs, delivery.offsets(), strict=True) if isinstance(result, Exception)]
+        for partition in dict.fromkeys(one.partition for one, _ in failed):
+            first, error = next(pair for pair in failed if pair[0].partition == partition)
+            if not (isinstance(error, RefusedError) and error.code in TOO_LARGE):
+                raise error
+            size_bytes = len(first.packed.value or b"")
+            if len(first.rows) == 1:
+                row = self._state[0] + first.rows[0].as_py() + 1
+                raise RefusedError(f"row {row}, with {size_bytes} bytes", error.code)
+            self._batch_bytes = min(self._batch_bytes, size_bytes // 2)
+        return pa.concat_arrays([packs[0].rows[:0], *(one.rows for one, _ in failed)])
+
+    def account(self) -> tuple[list[range], list[range]]:
+        """The rows that are stored, and those that may be. Waits for the records that are on their way."""
+        finished, flights = self._state
+        stored: list[int] = []
+        unknown: list[int] = []
+        for packs, deliveries in flights:
+            results: list[int | Exception] = [UnknownResultError("")] * len(packs)
+            for delivery in deliveries:
+                delivery.wait()
+                results = delivery.offsets()
+            doubted: set[int] = set()
+            for one, result in zip(packs, results, strict=True):
+                if not isinstance(result, Exception):
+                    stored += one.rows.to_pylist()
+                elif isinstance(result, UnknownResultError) and not (deliveries and one.partition in doubted):
+                    doubted.add(one.partition)  # a partition has one batch on its way
+                    unknown += one.rows.to_pylist()
+        return _ranges([range(finished)] if finished else [], finished, stored), _ranges([], finished, unknown)
+
+
+def _ranges(found: list[range], first: int, rows: list[int]) -> list[range]:
+    for row in sorted(rows):
+        if found and found[-1].stop == first + row:
+            found[-1] = range(found[-1].start, first + row + 1)
+        else:
+            found.append(range(first + row, first + row + 1))
+    return found

@@ -1,0 +1,118 @@
+"""Encodes keys and values with the latest schema of a topic's subject, as Confluent's serializers do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+
+from chronik._sql.errors import SqlError
+from chronik._sql.json_values import DECODE_ERRORS
+from chronik._sql.kafka_source import Registry
+from chronik._sql.loading.avro_writing import avro_writer
+from chronik._sql.loading.json_text import UnwritableError, json_texts
+from chronik._sql.loading.packing import BYTES
+from chronik._sql.loading.values import exact_json, values_of
+
+_FIRST_MESSAGE = b"\0"
+_encode = msgspec.json.Encoder(decimal_format="number").encode
+
+
+class Subject:
+    """The latest version of a subject. `described`: for the user."""
+
+    def __init__(self, registry: Registry, name: str, latest: dict[str, Any]) -> None:
+        kind = latest.get("schemaType") or "AVRO"
+        self.described = f"version {latest['version']} of subject {name}"
+        self._prefix = b"\0" + int(latest["id"]).to_bytes(4)
+        self._is_json = kind == "JSON"
+        texts: dict[str, str] = {}
+        _add_references(registry, latest, texts)
+        try:
+            self._write = _writer(kind, latest["schema"], texts)
+        except (*DECODE_ERRORS, LookupError, TypeError) as error:
+            raise SqlError("failed", f"{self.described} cannot be used: {error}") from None
+
+    def encode(self, array: pa.Array) -> pa.Array:
+        """Nulls stay. Raises UnwritableError."""
+        rows = list(map(exact_json, json_texts(array).to_pylist())) if self._is_json else values_of(array)
+        try:
+            return pa.array([None if row is None else self._prefix + self._write(row) for row in rows], BYTES)
+        except UnwritableError as error:
+            raise UnwritableError(f"{error} ({self.described})", error.path) from None
+
+
+def find_subject(registry: Registry | None, name: str) -> Subject | None:
+    """None if there is no registry or no such subject. Raises SqlError."""
+    if registry is None:
+        return None
+    try:
+        latest = registry.get("subjects", name, "versions", "latest", format="serialized")
+    except SqlError as error:
+        if error.kind != "no_registry":
+            raise
+        return None
+    return None if latest is None else Subject(registry, name, latest)
+
+
+def _add_references(registry: Registry, schema: dict[str, Any], texts: dict[str, str]) -> None:
+    """Each text comes after those that it needs."""
+    for reference in schema.get("references") or ():
+        if reference["name"] not in texts:
+            other = registry.get("subjects", reference["subject"], "versions", reference["version"], deleted="true", format="serialized")
+            if other is None:
+                raise SqlError("not_found", f"the registry has no version {reference['version']} of subject {reference['subject']}")
+            _add_references(registry, other, texts)
+            texts[reference["name"]] = other["schema"]
+
+
+def _writer(kind: str, text: str, references: dict[str, str]) -> Callable[[Any], bytes]:
+    if kind == "AVRO":
+        return avro_writer(exact_json(text), map(exact_json, references.values()))
+    if kind == "JSON":
+        return _json_writer(exact_json(text), {name: exact_json(other) for name, other in references.items()})
+    if kind != "PROTOBUF":
+        raise ValueError(f"the format {kind} is not supported")
+    from chronik._formats.protobuf import Descriptors
+    from chronik._sql.loading.protobuf_writing import protobuf_writer
+
+    write = protobuf_writer(Descriptors(text, references).at(_FIRST_MESSAGE))
+    return lambda value: _FIRST_MESSAGE + write(value)
+
+
+def _json_writer(document: Any, references: dict[str, Any]) -> Callable[[Any], bytes]:
+    """A row cannot tell a null from a missing field, so both forms are tried. A registry of its own keeps the validator off the network."""
+    from jsonschema import Draft7Validator, validators
+    from jsonschema.exceptions import best_match
+    from referencing import Registry as Documents
+    from referencing import Resource
+    from referencing.exceptions import Unresolvable
+    from referencing.jsonschema import DRAFT7
+
+    known: Documents[Any] = Documents().with_resources((name, Resource.from_contents(one, DRAFT7)) for name, one in references.items())
+    validator = validators.validator_for(document, Draft7Validator)(document, registry=known)
+
+    def write(value: Any) -> bytes:
+        sparse = _without_nulls(value)
+        try:
+            for form in (value, sparse, _without_nulls(value, keeps_points=False)):
+                if validator.is_valid(form):
+                    return _encode(form)
+        except Unresolvable as error:
+            raise UnwritableError(f"the schema refers to {error.ref}, which is not among its references") from None
+        failure = best_match(validator.iter_errors(sparse))
+        raise UnwritableError(failure.message[:200], ".".join(map(str, failure.absolute_path)))
+
+    return write
+
+
+def _without_nulls(value: Any, keeps_points: bool = True) -> Any:
+    """pandas makes floats of integers with nulls. Without `keeps_points` they are integers again."""
+    if isinstance(value, dict):
+        return {name: _without_nulls(item, keeps_points) for name, item in value.items() if item is not None}
+    if isinstance(value, list):
+        return [_without_nulls(item, keeps_points) for item in value]
+    return int(value) if not keeps_points and isinstance(value, Decimal) and value == value.to_integral_value() else value
