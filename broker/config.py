@@ -235,12 +235,15 @@ class NetworkConfig:
     install_snapshot_timeout_s: int = key(
         Kind.SECONDS, 300, "As in cluster.raft; takes precedence over it.", 1, 86_400, name="cluster.network.install_snapshot_timeout_secs"
     )
-    keepalive_interval_ms: int = key(Kind.MS, 10_000, "Time between keep-alive pings.", 100, 3_600_000)
+    keepalive_interval_ms: int = key(Kind.MS, 10_000, "Longest time between keep-alive pings.", 100, 3_600_000)
     report_interval_ms: int = key(
         Kind.MS, 2_000, "Nodes ask each other for their health so often; in large clusters up to five times rarer.", 500, 60_000
     )
     keepalive_timeout_ms: int = key(Kind.MS, 5_000, "Time without a response to a ping after which the connection is closed.", 100, 3_600_000)
     compression: str = key(Kind.TEXT, "none", "Compression of the records that this node sends to others, for slow links.", choices=("none", "zstd"))
+    stream: str = key(
+        Kind.TEXT, "loop", "What sends and receives replication: the event loop, or grpcio, which takes more CPU time.", choices=("loop", "grpcio")
+    )
     tls_mode: str = key(Kind.TEXT, "require", "accept, then prefer: steps on the way to TLS.", choices=("accept", "prefer", "require"))
     tls: TlsConfig | None = None
     peers: Peers | None = None

@@ -72,6 +72,7 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
         snapshot_chunk_bytes=config.raft.max_snapshot_chunk_size_bytes,
         keepalive_time_ms=network.keepalive_interval_ms,
         keepalive_timeout_ms=network.keepalive_timeout_ms,
+        stream_on_loop=network.stream == "loop",
         compresses=network.compression == "zstd",
         **_credentials(network),
     )
@@ -88,7 +89,6 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
         return found
     from broker.io.node_tls import NodeCertificates
     from broker.security.node_certificates import certificate_refusal, name_in
-    from raft.transport.tls import server_credentials
 
     current = NodeCertificates(network.tls).current
     refusal = peers and certificate_refusal(peers, current().chain)
@@ -99,7 +99,8 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
         )
     return found | {
         "channel_pem": current if uses else None,
-        "server_credentials": server_credentials(current, network.needs_certificates),
+        "server_pem": current,
+        "needs_certificates": network.needs_certificates,
         "certificate_refusal": refusal,
         "name_in_certificate": None if network.tls.verifies_hosts else name_in,
     }

@@ -160,7 +160,7 @@ _OWN_KEYS = """
 
     cluster.network.tls_cert_file cluster.network.tls_key_file cluster.network.tls_ca_file cluster.network.compression
     cluster.network.max_message_size cluster.network.connect_timeout_ms cluster.network.request_timeout_ms cluster.network.report_interval_ms
-    cluster.network.install_snapshot_timeout_secs cluster.network.keepalive_interval_ms cluster.network.keepalive_timeout_ms
+    cluster.network.install_snapshot_timeout_secs cluster.network.keepalive_interval_ms cluster.network.keepalive_timeout_ms cluster.network.stream
 
     cluster.storage.wal_dir cluster.storage.journal_dir cluster.storage.snapshot_dir cluster.storage.wal_sync_mode cluster.storage.wal_profile
     cluster.storage.wal_segment_size cluster.storage.snapshot_compression cluster.storage.snapshot_retention cluster.storage.log_cache_size

@@ -1,7 +1,8 @@
 """Opens sessions: one per peer and lane, each on its own TCP connection. Reconnects when a session is lost.
 
 Each attempt starts with a plain TCP connection. It shows at once whether the port is closed (the process has ended) or does not respond. A grpc
-channel is created only if the port is open, so that grpc's own reconnect timers never delay us. Loop thread only.
+channel is created only if the port is open, so that grpc's own reconnect timers never delay us. A session runs on the event loop, unless the
+settings say otherwise or only grpcio can connect. Loop thread only.
 """
 
 from __future__ import annotations
@@ -9,7 +10,9 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -19,7 +22,9 @@ from chronik._base.address import split_address
 from raft.api import Lane
 from raft.transport.channels import open_channel
 from raft.transport.compression import Compressor
+from raft.transport.headers import failure
 from raft.transport.login import ChannelLogin
+from raft.transport.loop_calls import LoopCalls, NotGreetedError
 from raft.transport.options import (
     EXCHANGE_METHOD,
     KEY_CLUSTER,
@@ -28,6 +33,7 @@ from raft.transport.options import (
     KEY_LANE,
     KEY_SENDER,
     KEY_TARGET,
+    LOGIN_METHOD,
     OUTDATED_STATUS,
     ZSTD,
     NetworkConfig,
@@ -35,12 +41,17 @@ from raft.transport.options import (
 )
 from raft.transport.registry import Registry
 from raft.transport.session import Session
+from raft.transport.stream import Stream
 
 logger = logging.getLogger("chronik_raft")
 
 _PROBE_TIMEOUT_MS = 300  # limit for detecting that the process of a lost session has ended
 _PROBES_AFTER_MS = (0, 15, 45)  # an ending process may close its connections shortly before its port
 _STABLE_MS = 1000  # a shorter session does not reset the back-off
+_ONLY_GRPCIO = (
+    "replication to node %d takes more CPU time, because only grpcio can connect to it (%s); "
+    'check the certificates of both nodes with `openssl verify -auth_level 2`, or set cluster.network.stream = "grpcio"'
+)
 
 
 async def probe(address: str, timeout_ms: int) -> str:
@@ -68,11 +79,12 @@ def _is_refusal(error: OSError) -> bool:
 class PeerLink:
     """Our connection to one peer on one lane. Its only task is `run`: connect, serve, report the loss, wait, reconnect."""
 
-    __slots__ = ("_address", "_attempt", "_complaint", "_compresses", "_config", "_lane", "_peer", "_registry", "_rng")
+    __slots__ = ("_address", "_attempt", "_complaint", "_compresses", "_config", "_lane", "_loop_calls", "_peer", "_registry", "_rng")
 
-    def __init__(self, registry: Registry, config: NetworkConfig, rng: Random, peer: int, lane: Lane, address: str) -> None:
+    def __init__(self, registry: Registry, config: NetworkConfig, loop_calls: LoopCalls, rng: Random, peer: int, lane: Lane, address: str) -> None:
         self._registry = registry
         self._config = config
+        self._loop_calls = loop_calls
         self._rng = rng
         self._peer = peer
         self._lane = lane
@@ -116,42 +128,102 @@ class PeerLink:
     async def _dial(self) -> str:
         """Open a session and serve it until it ends. Returns "", or why it could not be opened."""
         try:
-            channel = await open_channel(self._address, self._config)
+            await (self._dial_on_loop() if self._config.stream_on_loop else self._dial_with_grpcio())
         except UnreachableError as error:
             return str(error)
-        session: Session | None = None
+        except grpc.aio.AioRpcError as error:
+            if error.code() is OUTDATED_STATUS:
+                self._registry.stop_outdated(error.details() or "")
+            return f"{error.code().name}: {error.details()}"
+        return ""
+
+    async def _dial_on_loop(self) -> None:
+        """If the connection fails, grpcio says why. If it has no objection and we fail again, it accepts certificates that OpenSSL refuses."""
         try:
-            exchange: Any = channel.stream_stream(EXCHANGE_METHOD, request_serializer=None, response_deserializer=None)
-            try:
-                async with asyncio.timeout(self._config.connect_timeout_ms / 1000):
-                    proof = await ChannelLogin(channel, self._config).metadata(EXCHANGE_METHOD)
-                    call = exchange(metadata=(*self._metadata(), *proof))
-                    answer = await call.initial_metadata()
-                    if KEY_INCARNATION not in answer:
-                        return self._refused(await call.code(), await call.details())
-            except TimeoutError:
-                return f"no answer within {self._config.connect_timeout_ms} ms"
-            except grpc.aio.AioRpcError as error:
-                return self._refused(error.code(), error.details())
-            incarnation = int(str(answer[KEY_INCARNATION]))
-            if incarnation < self._registry.incarnation_of(self._peer):
-                return f"the port belongs to an older process of the node (incarnation {incarnation})"
-            self._registry.observe(self._peer, incarnation)
-            session = Session(self._peer, self._lane, True, incarnation, self._config.queue_bytes(self._lane))
-            self._complaint = ""
-            self._registry.failures.pop(self._address, None)
-            self._registry.opened(session)
-            reason = await session.run(call.read, self._writer(call.write, answer), self._registry.receiver(session))
-            self._registry.closed(session)
-            call.cancel()
-            refused = await self._refuses_now()
-            ended, session = session, None
-            self._registry.lost(ended, reason, refused)
-            return ""
+            await self._run_on_loop()
+            return
+        except NotGreetedError:
+            await self._check_with_grpcio()
+        try:
+            await self._run_on_loop()
+        except NotGreetedError as error:
+            await self._dial_with_grpcio(str(error))
+
+    async def _run_on_loop(self) -> None:
+        metadata = self._metadata()
+        if self._config.login is not None:
+            async with self._channel() as channel, self._in_time():
+                metadata += await ChannelLogin(channel, self._config).metadata(EXCHANGE_METHOD)
+        async with self._in_time():
+            stream, answer = await self._loop_calls.open(self._address, metadata)
+        try:
+            await self._serve(answer, stream, stream.close)
         finally:
-            if session is not None:
-                self._registry.lost(session, "the connection is closed, because the peer was removed or has a new address", False)
+            stream.close()
+
+    async def _check_with_grpcio(self) -> None:
+        """Raises AioRpcError if grpcio cannot connect. Anyone may call this method, and any answer will do."""
+        async with self._channel() as channel, self._in_time():
+            call: Any = channel.unary_unary(LOGIN_METHOD, request_serializer=None, response_deserializer=None)(b"")
+            if await call.code() is grpc.StatusCode.UNAVAILABLE:
+                await call
+
+    async def _dial_with_grpcio(self, why: str = "") -> None:
+        """`why`: the event loop could not connect."""
+        async with self._channel() as channel:
+            exchange: Any = channel.stream_stream(EXCHANGE_METHOD, request_serializer=None, response_deserializer=None)
+            async with self._in_time():
+                proof = await ChannelLogin(channel, self._config).metadata(EXCHANGE_METHOD)
+                call = exchange(metadata=(*self._metadata(), *proof))
+                answer = await call.initial_metadata()
+                if KEY_INCARNATION not in answer:
+                    raise failure(await call.code(), await call.details())
+            if why and self._lane is Lane.DATA:
+                logger.warning(_ONLY_GRPCIO, self._peer, why)
+            await self._serve(answer, call, call.cancel)
+
+    @asynccontextmanager
+    async def _channel(self) -> AsyncIterator[grpc.aio.Channel]:
+        channel = await open_channel(self._address, self._config)
+        try:
+            yield channel
+        finally:
             await channel.close(None)
+
+    @asynccontextmanager
+    async def _in_time(self) -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(self._config.connect_timeout_ms / 1000):
+                yield
+        except TimeoutError:
+            raise UnreachableError(f"no answer within {self._config.connect_timeout_ms} ms", unknown=False) from None
+
+    async def _serve(self, answer: Any, call: Any, close: Callable[[], object]) -> None:
+        """Serve a call that the peer has accepted with the metadata `answer`, until it ends."""
+        registry = self._registry
+        try:
+            incarnation = int(str(answer.get(KEY_INCARNATION)))
+        except ValueError:
+            raise UnreachableError("the answer is not that of a node", unknown=False) from None
+        if incarnation < registry.incarnation_of(self._peer):
+            raise UnreachableError(f"the port belongs to an older process of the node (incarnation {incarnation})", unknown=False)
+        registry.observe(self._peer, incarnation)
+        session = Session(self._peer, self._lane, True, incarnation, self._config.queue_bytes(self._lane))
+        read, write, receive = call.read, self._writer(call.write, answer), registry.receiver(session)
+        if isinstance(call, Stream):
+            read = partial(session.forward, call, receive)
+            session.stream = None if self._compresses else call
+        self._complaint = ""
+        registry.failures.pop(self._address, None)
+        reason, refused = "the connection is closed, because the peer was removed or has a new address", False
+        try:
+            registry.opened(session)
+            reason = await session.run(read, write, receive)
+            registry.closed(session)
+            close()
+            refused = await self._refuses_now()
+        finally:
+            registry.lost(session, reason, refused)
 
     def _writer(self, write: Callable[[bytes], Awaitable[None]], answer: Any) -> Callable[[bytes], Awaitable[None]]:
         """Compress only if the peer has agreed to it in its initial metadata, `answer`."""
@@ -161,11 +233,6 @@ class PeerLink:
             logger.warning("entries for node %d are not compressed, because it runs a release before 0.4.0; upgrade it", self._peer)
             return write
         return Compressor(write, self._registry.count_saved).write
-
-    def _refused(self, code: grpc.StatusCode, details: str | None) -> str:
-        if code is OUTDATED_STATUS:
-            self._registry.stop_outdated(details or "")
-        return f"{code.name}: {details}"
 
     async def _refuses_now(self) -> bool:
         """Whether the peer's port is closed, as after its process was killed."""

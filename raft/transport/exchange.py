@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import grpc
 
 from raft.api import Lane
 from raft.transport.compression import Decompressor
+from raft.transport.loop_calls import AcceptedCall
 from raft.transport.options import (
     KEY_CLUSTER,
     KEY_COMPRESSION,
@@ -74,10 +76,14 @@ class ExchangeService:
                 earlier.end("the peer has connected again")
                 registry.lost(earlier, "the peer has connected again", False)
             session = Session(sender, lane, False, incarnation, self._config.queue_bytes(lane))
+            receive = registry.receiver(session)
+            if isinstance(context, AcceptedCall):
+                session.stream = context.stream
+                read = read if compressed else partial(session.forward, context.stream, receive)
             registry.opened(session)
             reason = "the connection was lost"
             try:
-                reason = await session.run(read, context.write, registry.receiver(session))
+                reason = await session.run(read, context.write, receive)
             finally:
                 # If a new session has replaced this one, it has reported the loss.
                 if registry.incoming[lane].get(sender) is session:

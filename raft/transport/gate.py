@@ -7,7 +7,7 @@ import hmac
 import inspect
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
@@ -30,8 +30,10 @@ _REFUSED = "only nodes may use this port, and the login has failed; that node's 
 class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
     """Invariant: no proof is accepted twice. `_used` has, for each channel, its highest number and a bit for each used one below it."""
 
-    def __init__(self, config: NetworkConfig) -> None:
+    def __init__(self, config: NetworkConfig, relayed: Mapping[str, str]) -> None:
+        """`relayed`: see `Front.callers`."""
         self._config = config
+        self._relayed = relayed
         self._users = {encoded(user): (user, password) for user, password in config.passwords.items()}
         self._challenge = os.urandom(CHALLENGE_BYTES)
         self._used: dict[bytes, tuple[int, int]] = {}
@@ -102,7 +104,7 @@ class Gate(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         now_s = asyncio.get_running_loop().time()
         if why and now_s >= self._quiet_until_s:
             self._quiet_until_s = now_s + _QUIET_S
-            logger.warning("the Raft port has refused %s: %s", context.peer(), why)
+            logger.warning("the Raft port has refused %s: %s", self._relayed.get(context.peer(), context.peer()), why)
         await context.abort(grpc.StatusCode.UNAUTHENTICATED, _REFUSED)
 
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import grpc
 
+from raft.transport.headers import failure
 from raft.transport.options import KEY_PROOF, LOGIN_METHOD, NetworkConfig, same_bytes
 
 Metadata = tuple[tuple[str, bytes], ...]
@@ -91,4 +92,4 @@ class ChannelLogin:
 
 
 def _refusal(text: str) -> grpc.aio.AioRpcError:
-    return grpc.aio.AioRpcError(grpc.StatusCode.UNAUTHENTICATED, grpc.aio.Metadata(), grpc.aio.Metadata(), text, None)
+    return failure(grpc.StatusCode.UNAUTHENTICATED, text)

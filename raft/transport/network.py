@@ -11,6 +11,7 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -21,15 +22,17 @@ from raft.api import Lane, NetworkHandler
 from raft.transport.calls import CallClient, CallServer, Method
 from raft.transport.client import PeerLink
 from raft.transport.exchange import ExchangeService
+from raft.transport.front import Front
 from raft.transport.gate import Gate
 from raft.transport.introspection import SERVICES, Introspection
-from raft.transport.mixed_port import LOOPBACK, MixedPort
+from raft.transport.loop_calls import LoopCalls
 from raft.transport.options import NetworkConfig, TransportError, UnreachableError, same_bytes, server_options
 from raft.transport.poller import start_poller, stop_poller
 from raft.transport.refusals import explain
 from raft.transport.registry import Registry
 from raft.transport.services import RaftInspector, UnaryServices
 from raft.transport.snapshot import SnapshotReceiver, SnapshotService, SnapshotSource, chunk_limit_bytes
+from raft.transport.tls import server_credentials
 from raft.wire import NodeIdentity
 from wal import system
 from wal.entry import Buffer, GroupId
@@ -48,9 +51,10 @@ class GrpcNetwork:
         "_call_server",
         "_config",
         "_ending",
+        "_front",
         "_introspection",
         "_links",
-        "_mixed",
+        "_loop_calls",
         "_peers",
         "_registry",
         "_rng",
@@ -77,7 +81,8 @@ class GrpcNetwork:
         self._call_client = CallClient(self._registry, config)
         self._introspection = Introspection()
         self._server: grpc.aio.Server | None = None
-        self._mixed: MixedPort | None = None
+        self._front = Front(config)
+        self._loop_calls = LoopCalls(config)
         if not 0 < config.snapshot_chunk_bytes <= chunk_limit_bytes():
             raise TransportError(f"max_snapshot_chunk_size is {config.snapshot_chunk_bytes}; it must be between 1 and {chunk_limit_bytes()} bytes")
 
@@ -85,8 +90,8 @@ class GrpcNetwork:
         """Open the port and serve; sets `port`. Raises TransportError if the address cannot be bound."""
         _check_bindable(self._config.listen)
         start_poller()
-        gates = [Gate(self._config)] if self._config.passwords or self._config.certificate_refusal else []
-        server = grpc.aio.server(interceptors=gates, options=server_options(self._config))
+        gate = Gate(self._config, self._front.callers) if self._config.passwords or self._config.certificate_refusal else None
+        server = grpc.aio.server(interceptors=[gate] if gate else [], options=server_options(self._config))
         exchange = ExchangeService(self._registry, self._config).exchange
         raft_methods = {
             **self._unary.handlers(),
@@ -104,21 +109,26 @@ class GrpcNetwork:
             )
         )
         try:
-            if self._config.server_credentials is not None and self._config.accepts_plain:
-                inner = f"{LOOPBACK}:0"
-                ports = server.add_insecure_port(inner), server.add_secure_port(inner, self._config.server_credentials)
-                self._mixed = MixedPort(self._config, *ports)
-                self.port = await self._mixed.start()
-            elif self._config.server_credentials is not None:
-                self.port = server.add_secure_port(self._config.listen, self._config.server_credentials)
-            else:
-                self.port = server.add_insecure_port(self._config.listen)
+            self.port = self._bind(server)
         except (RuntimeError, OSError) as error:
             raise TransportError(_bind_text(self._config.listen, str(error))) from None
         if not self.port:
             raise TransportError(_bind_text(self._config.listen, "the address is not available"))
         await server.start()
         self._server = server
+        self._front.start(partial(self._loop_calls.serve, gate, exchange) if self._config.stream_on_loop else None)
+
+    def _bind(self, server: grpc.aio.Server) -> int:
+        """Returns the port. grpcio has it alone if it can serve all callers."""
+        config = self._config
+        credentials = None if config.server_pem is None else server_credentials(config.server_pem, config.needs_certificates)
+        is_mixed = credentials is not None and config.accepts_plain
+        if not (config.stream_on_loop or is_mixed):
+            return server.add_insecure_port(config.listen) if credentials is None else server.add_secure_port(config.listen, credentials)
+        self._front.add_listener(server, credentials)
+        if is_mixed:
+            self._front.add_listener(server, None)
+        return self._front.bind()
 
     async def stop(self) -> None:
         """Close all sessions and the server. The handler gets no more events."""
@@ -134,14 +144,12 @@ class GrpcNetwork:
             await asyncio.wait(tasks)
         self._links.clear()
         await self._call_client.close()
-        if self._mixed is not None:
-            self._mixed.close()
+        await self._front.close()
         if self._server is not None:
             await self._server.stop(0.3)
             self._server = None
             stop_poller()
-        if self._mixed is not None:
-            await self._mixed.stop()
+        await self._front.stop()
         self._snapshots.close()
 
     def attach(
@@ -255,7 +263,7 @@ class GrpcNetwork:
         for peer, address in self._peers.items():
             if peer not in self._links:
                 earlier = [task for task in self._ending.pop(peer, []) if not task.done()]
-                links = (PeerLink(registry, self._config, self._rng, peer, lane, address) for lane in Lane)
+                links = (PeerLink(registry, self._config, self._loop_calls, self._rng, peer, lane, address) for lane in Lane)
                 self._links[peer] = [self._spawn(_run_after(earlier, link), f"link to node {peer}") for link in links]
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import socket
+import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -13,7 +16,7 @@ from raft.api import Lane
 from raft.transport.tls import Pem
 
 MESSAGE_SIZE_MAX_BYTES = 81 << 20
-"""Largest message that grpc accepts. Enough for a single entry of 64 MiB; the driver keeps other messages smaller."""
+"""Largest message that is accepted. Enough for a single entry of 64 MiB; the driver keeps other messages smaller."""
 
 HANDSHAKE_TIMEOUT_MS = 5_000
 IDLE_MS = 300_000
@@ -83,10 +86,12 @@ class NetworkConfig:
     backoff_max_ms: int = 1000
     data_queue_bytes: int = 64 << 20
     control_queue_bytes: int = 8 << 20
+    stream_on_loop: bool = True  # otherwise grpcio reads and writes Exchange, too
     compresses: bool = False  # the requests of our data sessions
     channel_pem: Callable[[], Pem] | None = None  # the current certificates, if this node connects with TLS
-    server_credentials: grpc.ServerCredentials | None = None
-    accepts_plain: bool = False  # in spite of `server_credentials`, `passwords` and `certificate_refusal`
+    server_pem: Callable[[], Pem] | None = None  # the same, if its port has TLS
+    needs_certificates: bool = True  # of callers with TLS
+    accepts_plain: bool = False  # in spite of `server_pem`, `passwords` and `certificate_refusal`
     login: tuple[str, str] | None = field(default=None, repr=False)  # user and password of this node
     passwords: Mapping[str, str] = field(default_factory=dict, repr=False)  # if there are any, callers must log in
     certificate_refusal: Callable[[bytes], str] | None = None  # why a trusted certificate (PEM) is not that of a node; "" if it is
@@ -135,6 +140,14 @@ def _common_options(config: NetworkConfig) -> list[tuple[str, Any]]:
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
     ]
+
+
+def set_socket_options(connection: socket.socket, config: NetworkConfig) -> None:
+    """The options that grpcio sets on its own sockets. Without the time limit, TCP would wait ever longer before it notices that a cut has ended."""
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if sys.platform == "linux":
+        with suppress(OSError):  # some sandboxes lack it
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, config.keepalive_timeout_ms)
 
 
 def same_bytes(data: bytes) -> bytes:

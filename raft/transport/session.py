@@ -16,6 +16,7 @@ import grpc
 from chronik._base.errors import check
 from raft.api import Lane
 from raft.transport.options import MESSAGE_SIZE_MAX_BYTES
+from raft.transport.stream import Stream
 from raft.wire import WireError
 from wal.entry import Buffer
 
@@ -33,9 +34,24 @@ class Session:
 
     Invariant: queued_bytes counts the messages that are queued or being written. It exceeds the limit only for a single larger message, which is
     accepted when the queue is empty.
+
+    `stream`: if it is set, a message that has nothing to wait for goes there at once.
     """
 
-    __slots__ = ("_ended", "_limit_bytes", "_queue", "_waiting", "_wanted", "incarnation", "lane", "on_ready", "outgoing", "peer", "queued_bytes")
+    __slots__ = (
+        "_ended",
+        "_limit_bytes",
+        "_queue",
+        "_waiting",
+        "_wanted",
+        "incarnation",
+        "lane",
+        "on_ready",
+        "outgoing",
+        "peer",
+        "queued_bytes",
+        "stream",
+    )
 
     def __init__(self, peer: int, lane: Lane, outgoing: bool, incarnation: int, limit_bytes: int) -> None:
         self.peer = peer
@@ -43,6 +59,7 @@ class Session:
         self.outgoing = outgoing
         self.incarnation = incarnation
         self.queued_bytes = 0
+        self.stream: Stream | None = None
         self._limit_bytes = limit_bytes
         self._queue: deque[tuple[Sequence[Buffer], int]] = deque()
         self._waiting: asyncio.Future[None] | None = None
@@ -63,8 +80,12 @@ class Session:
         for part in parts:
             size += len(part)
         check(size <= MESSAGE_SIZE_MAX_BYTES, "a message exceeds the size limit of the transport")
+        if self._ended.done():
+            return False
+        if not self.queued_bytes and self.stream is not None and self.stream.write_now(parts, size):
+            return True
         size += _MESSAGE_OVERHEAD_BYTES
-        if (self.queued_bytes and self.queued_bytes + size > self._limit_bytes) or self._ended.done():
+        if self.queued_bytes and self.queued_bytes + size > self._limit_bytes:
             return False
         self.queued_bytes += size
         self._queue.append((parts, size))
@@ -79,6 +100,15 @@ class Session:
         """Close the session; `run` returns `reason`."""
         if not self._ended.done():
             self._ended.set_result(reason)
+
+    async def forward(self, stream: Stream, receive: Receive) -> None:
+        """A `read` for `run` that never returns a message, because the stream passes each to `receive` as it arrives."""
+
+        def deliver(message: bytes) -> None:
+            if not self._ended.done():
+                receive(self.peer, self.lane, memoryview(message))
+
+        await stream.forward(deliver)
 
     async def run(self, read: Callable[[], Awaitable[Any]], write: Callable[[bytes], Awaitable[None]], receive: Receive) -> str:
         """Read and write until the session ends; returns the reason. Raises what `receive` raises, except WireError."""

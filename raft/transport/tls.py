@@ -1,11 +1,20 @@
-"""TLS between nodes: gives gRPC the current certificates for each new connection. Open connections go on with theirs."""
+"""TLS between nodes: gives grpcio and the event loop the current certificates for each new connection. Open connections go on with theirs."""
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Callable
+from functools import lru_cache
 from typing import NamedTuple
 
 import grpc
+
+from chronik._base.tls import secret_file, tls_context
+
+ONE_STREAM = "chronik-exchange"
+"""A caller offers this protocol beside `h2` to say that the connection is for one call of Exchange. No server selects it."""
+_RECORD_HEAD_BYTES = 5
+HELLO_BYTES_MAX = _RECORD_HEAD_BYTES + (1 << 14)
 
 
 class Pem(NamedTuple):
@@ -33,3 +42,40 @@ def server_credentials(current: Callable[[], Pem], needs_certificates: bool) -> 
         return None if used == before else configuration()
 
     return grpc.dynamic_ssl_server_credentials(configuration(), renewed, needs_certificates)  # type: ignore[arg-type]  # None means no change
+
+
+@lru_cache(maxsize=4)
+def caller_context(pem: Pem, verifies_host: bool) -> ssl.SSLContext:
+    """Raises OSError."""
+    context = _context(pem, server=False)
+    context.check_hostname = verifies_host
+    context.set_alpn_protocols(["h2", ONE_STREAM])
+    return context
+
+
+@lru_cache(maxsize=4)
+def server_context(pem: Pem, needs_certificates: bool) -> ssl.SSLContext:
+    """Raises OSError."""
+    context = _context(pem, server=True)
+    context.verify_mode = ssl.CERT_REQUIRED if needs_certificates else ssl.CERT_NONE
+    context.set_alpn_protocols(["h2"])
+    return context
+
+
+def _context(pem: Pem, server: bool) -> ssl.SSLContext:
+    with secret_file(pem.authorities) as authorities, secret_file(pem.chain) as chain, secret_file(pem.key) as key:
+        context = tls_context(server=server, ca_file=authorities if pem.authorities else None)
+        context.load_cert_chain(chain, key, password=lambda: b"")  # without it, Python would ask on the terminal
+    context.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN  # as in grpcio; Python sets it from 3.13 on
+    return context
+
+
+def is_hello(first: bytes) -> bool:
+    """Whether a connection that begins with these bytes uses TLS."""
+    return first.startswith(b"\x16")
+
+
+def hello_asks_for_one_stream(first: bytes) -> bool | None:
+    """Whether the first TLS record offers ONE_STREAM; None if it is not complete yet."""
+    end = min(_RECORD_HEAD_BYTES + int.from_bytes(first[3:_RECORD_HEAD_BYTES], "big"), HELLO_BYTES_MAX)
+    return None if len(first) < end else bytes([len(ONE_STREAM)]) + ONE_STREAM.encode() in first[:end]
