@@ -50,9 +50,9 @@ class Front:
     def add_listener(self, server: grpc.aio.Server, credentials: grpc.ServerCredentials | None) -> None:
         """Let grpcio listen where only this machine reaches it. On Linux that takes neither a port nor a file."""
         name = _new_name()
-        address = f"unix-abstract:{name}" if sys.platform == "linux" else f"{_LOOPBACK}:0"
+        address = f"unix-abstract:{name}" if system.LINUX else f"{_LOOPBACK}:0"
         port = server.add_insecure_port(address) if credentials is None else server.add_secure_port(address, credentials)
-        self._inner[credentials is not None] = f"\0{name}" if sys.platform == "linux" else (_LOOPBACK, port)
+        self._inner[credentials is not None] = f"\0{name}" if system.LINUX else (_LOOPBACK, port)
 
     def bind(self) -> int:
         """Returns the port. Raises OSError if no address of the host can be bound. As for grpcio, a wildcard means both IPv4 and IPv6."""
@@ -174,7 +174,7 @@ def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
 
 def _connect(address: str | tuple[str, int]) -> tuple[socket.socket, str]:
     """A connection to grpcio, and the name under which grpcio knows it. The kernel completes it at once."""
-    if sys.platform == "linux":
+    if sys.platform == "linux" and isinstance(address, str):
         inner, name = socket.socket(socket.AF_UNIX), _new_name()
         try:
             inner.setblocking(False)

@@ -145,7 +145,7 @@ def _common_options(config: NetworkConfig) -> list[tuple[str, Any]]:
 def set_socket_options(connection: socket.socket, config: NetworkConfig) -> None:
     """The options that grpcio sets on its own sockets. Without the time limit, TCP would wait ever longer before it notices that a cut has ended."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if sys.platform == "linux":
+    if sys.platform == "linux" and hasattr(socket, "TCP_USER_TIMEOUT"):
         with suppress(OSError):  # some sandboxes lack it
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, config.keepalive_timeout_ms)
 

@@ -5,12 +5,15 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import grpc
 import pytest
 
 import chronik
 from broker.backup.archive import Archive
 from broker.config import RemoteConfig
 from broker.remote.bucket import open_bucket
+from raft.transport.tls import Pem, channel_credentials
+from tests.certificates import make_authority, make_certificate, make_pkcs12
 from tests.integration.buckets import TIERED, VALUES, environment_of, replacing, wait_saved, wait_tier
 from tests.integration.commands import administer, ctl
 from tests.integration.load import Load
@@ -90,6 +93,50 @@ def test_the_oldest_release_that_allows_it_is_upgraded_under_load_and_a_node_can
         with Load(cluster) as load:
             roll_forward_and_back(cluster, load, released)
         assert load.problems() == [] and cluster.surprises() == []
+
+
+SECURED_BETWEEN_NODES = """
+process.roles=broker,controller
+node.id={node.node}
+log.dirs={node.directory}/data
+controller.quorum.voters={voters}
+controller.listener.names=CONTROLLER
+listeners=PLAINTEXT://127.0.0.1:{node.kafka},CONTROLLER://127.0.0.1:{node.raft}
+listener.security.protocol.map=CONTROLLER:SASL_SSL,PLAINTEXT:PLAINTEXT
+sasl.mechanism.controller.protocol=PLAIN
+listener.name.controller.sasl.enabled.mechanisms=PLAIN
+listener.name.controller.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \\
+    username="node" password="secret" user_node="secret";
+listener.name.controller.ssl.client.auth=required
+listener.name.controller.ssl.keystore.location={store}
+listener.name.controller.ssl.keystore.password=hunter2
+listener.name.controller.ssl.truststore.location={trusted}
+listener.name.controller.ssl.truststore.password=hunter2
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_the_last_release_is_upgraded_under_load_with_tls_and_logins_between_nodes(tmp_path):
+    released, authority = older_version(tmp_path / "older", LAST_RELEASE), make_authority(tmp_path, plain=True)
+    stores = {"store": make_pkcs12(make_certificate(authority, "node")[0], "hunter2"), "trusted": make_pkcs12(authority, "hunter2", "-nokeys")}
+    cluster = cluster_of(released, tmp_path / "nodes", FEW_COORDINATORS)
+    voters = ",".join(f"{node.node}@127.0.0.1:{node.raft}" for node in cluster.nodes.values())
+    for node in cluster.nodes.values():
+        path = tmp_path / f"{node.node}.properties"
+        path.write_text(SECURED_BETWEEN_NODES.format(node=node, voters=voters, **stores))
+        settings = {"CHRONIK_CONFIG": str(path), "CHRONIK_ADMIN_HOST": node.host, "CHRONIK_ADMIN_PORT": str(node.admin)}
+        node.settings = settings.copy
+    cluster.nodes[3].environment["CHRONIK_CLUSTER_NETWORK_STREAM"] = "grpcio"
+    with cluster:
+        with Load(cluster) as load:
+            roll_forward_and_back(cluster, load, released)
+        assert load.problems() == [] and cluster.surprises() == []
+        pem = Pem(*((tmp_path / name).read_bytes() for name in ("ca.pem", "node.key", "node.pem")))
+        for node in cluster.nodes.values():
+            assert "only grpcio" not in node.log.read_text()
+            with grpc.secure_channel(f"127.0.0.1:{node.raft}", channel_credentials(pem)) as channel, pytest.raises(grpc.RpcError, match="UNAUTH"):
+                channel.unary_unary("/chronik.raft.RaftService/Heartbeat")(b"", timeout=30)
 
 
 @pytest.mark.slow

@@ -16,7 +16,14 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Callable[[], A
     """Use the event loop of a node (uvloop). Older versions of the plugin have no such hook, and use the standard loop."""
     if "skip_time" in item.fixturenames:  # uvloop's clock cannot be moved
         return {"asyncio": asyncio.new_event_loop}
+    if "both_loops" in item.fixturenames:
+        return {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
     return {"uvloop": uvloop.new_event_loop}
+
+
+@pytest.fixture
+def both_loops() -> None:
+    """The test also runs on the standard loop, which nodes use without uvloop."""
 
 
 @pytest_asyncio.fixture
