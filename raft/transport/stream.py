@@ -20,6 +20,8 @@ from wal.entry import Buffer
 READ_BYTES: Final = 256 << 10
 PIECE_BYTES: Final = 1 << 20
 """Limit of a frame that we send, and of the bytes that wait for the socket before the next one. The answer to a ping waits behind them."""
+TURN_BYTES: Final = 16 << 10
+"""After a message of this size, further ones wait for the next turn of the loop. It may have had hundreds of Raft messages."""
 REPLIES_MAX: Final = 10_000
 """Limit of the answers to pings and settings that wait for a peer that does not read."""
 LOOKS: Final = 8
@@ -40,7 +42,7 @@ class Stream(asyncio.BufferedProtocol):
         self._error: Exception | None = None
         self._headers: Headers | None = None
         self._deliver: Callable[[bytes], None] | None = None
-        self._inbox: deque[bytes] = deque()  # for `read`
+        self._inbox: deque[bytes] = deque()  # messages that wait for `read` or `forward`
         self._is_reading = True
         self._arrived = asyncio.Event()
         self._is_congested = False
@@ -79,12 +81,17 @@ class Stream(asyncio.BufferedProtocol):
 
     async def forward(self, deliver: Callable[[bytes], None]) -> None:
         """Call `deliver` with each message as it arrives. Always raises: why the stream has ended, or what `deliver` has raised."""
-        while self._inbox:
-            deliver(self._inbox.popleft())
-        self._deliver = deliver
-        self._set_reading(True)
         while True:
-            await self._arrival()
+            delivered_bytes = 0
+            while self._inbox and delivered_bytes < TURN_BYTES:
+                delivered_bytes += len(self._inbox[0])
+                deliver(self._inbox.popleft())
+            if self._inbox or delivered_bytes >= TURN_BYTES:
+                await asyncio.sleep(0)
+            else:
+                self._deliver = deliver
+                self._set_reading(True)
+                await self._arrival()
 
     def write_now(self, parts: Sequence[Buffer], size_bytes: int) -> bool:
         """Send a message if it needs no waiting, and return whether it did. Not during a `write`."""
@@ -171,6 +178,9 @@ class Stream(asyncio.BufferedProtocol):
     def on_message(self, message: bytes) -> None:
         if self._deliver is not None:
             self._deliver(message)
+            if len(message) >= TURN_BYTES:
+                self._deliver = None  # until `forward` has its turn
+                self._arrived.set()
             return
         if self._inbox:  # the reader is behind
             self._set_reading(False)

@@ -115,7 +115,7 @@ listener.name.controller.ssl.truststore.password=hunter2
 """
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_the_last_release_is_upgraded_under_load_with_tls_and_logins_between_nodes(tmp_path):
     released, authority = older_version(tmp_path / "older", LAST_RELEASE), make_authority(tmp_path, plain=True)

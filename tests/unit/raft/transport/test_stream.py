@@ -231,6 +231,19 @@ async def test_a_peer_that_does_not_read_fills_the_queue_and_no_more(make_node):
     stream.close()
 
 
+async def test_large_messages_that_arrive_together_take_a_turn_each(make_node):
+    (node,) = await started(make_node, CONFIG)
+    stream, _ = await LoopCalls(CONFIG).open(node.address, CALLER.items())
+    events, loop = [], asyncio.get_running_loop()
+    node.recorder.echo = lambda *_: (events.append("message"), loop.call_soon(events.append, "turn"))
+    for number in range(20):
+        await stream.write(bytes([number]) * 20_000)
+    await until(lambda: len(events) == 40, "all messages")
+    assert events == ["message", "turn"] * 20
+    assert [data[0] for _, _, data in node.recorder.requests] == list(range(20))
+    stream.close()
+
+
 async def test_a_long_turn_of_the_own_loop_is_no_dead_peer(make_node):
     config = replace(CONFIG, keepalive_time_ms=200, keepalive_timeout_ms=300)
     one, two = await started(make_node, config, config)
