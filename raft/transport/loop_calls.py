@@ -43,7 +43,8 @@ class LoopCalls:
         stream = Stream(config, True, self._buffer)
         try:
             context = None if config.channel_pem is None else caller_context(config.channel_pem(), config.name_in_certificate is None)
-            transport, _ = await asyncio.get_running_loop().create_connection(lambda: stream, host, port, ssl=context)
+            name = None if context is None else host.removesuffix(".")  # certificates have no final dot
+            transport, _ = await asyncio.get_running_loop().create_connection(lambda: stream, host, port, ssl=context, server_hostname=name)
             if stream.transport is not None and not transport.is_closing():
                 set_socket_options(transport.get_extra_info("socket"), config)
             stream.send_headers(request_headers(address, context is not None, EXCHANGE_METHOD, metadata))
