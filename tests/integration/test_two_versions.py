@@ -117,7 +117,7 @@ listener.name.controller.ssl.truststore.password=hunter2
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_the_last_release_is_upgraded_under_load_with_tls_and_logins_between_nodes(tmp_path):
+def test_a_rolling_upgrade_keeps_tls_and_logins_between_nodes(tmp_path):
     released, authority = older_version(tmp_path / "older", LAST_RELEASE), make_authority(tmp_path, plain=True)
     stores = {"store": make_pkcs12(make_certificate(authority, "node")[0], "hunter2"), "trusted": make_pkcs12(authority, "hunter2", "-nokeys")}
     cluster = cluster_of(released, tmp_path / "nodes", FEW_COORDINATORS)
