@@ -6,15 +6,15 @@ import { build } from "esbuild";
 const target = "../gateway/console/static";
 
 function notices() {
-  const { dependencies } = JSON.parse(readFileSync("package.json", "utf8"));
-  const texts = Object.entries(dependencies).map(
-    ([name, version]) => `${name} ${version}\n\n${readFileSync(`node_modules/${name}/LICENSE`, "utf8")}`,
-  );
+  const { packages } = JSON.parse(readFileSync("package-lock.json", "utf8"));
+  const shipped = Object.entries(packages).filter(([path, { dev, devOptional }]) => path && !dev && !devOptional);
+  const texts = shipped.map(([path, { version }]) => `${path.split("node_modules/").pop()} ${version}\n\n${readFileSync(`${path}/LICENSE`, "utf8")}`);
   return `The console contains these libraries and fonts.\n\n${texts.join("\n\n")}`.replaceAll("\r", "");
 }
 
 const { outputFiles } = await build({
-  entryPoints: { console: "src/main.tsx", live: "src/live/page.tsx", index: "src/index.html", icon: "src/icon.svg" },
+  entryPoints: { console: "src/main.tsx", editor: "src/sql/editor.ts", live: "src/live/page.tsx", index: "src/index.html", icon: "src/icon.svg" },
+  external: ["./editor.js"],
   loader: { ".html": "copy", ".svg": "copy", ".woff2": "file" },
   banner: { js: "// Generated from web/ by `make console`. Licences: NOTICES.txt" },
   assetNames: "[name]",

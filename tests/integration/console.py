@@ -66,4 +66,4 @@ def opened(browser, url):
         page.on("pageerror", lambda error: errors.append(error.stack))
         page.on("console", lambda line: line.type == "error" and "Failed to load resource" not in line.text and errors.append(line.text))
         yield Console(page, url)
-        assert errors == []
+        assert errors == [], errors

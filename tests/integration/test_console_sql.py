@@ -102,6 +102,10 @@ def cells(console):
     return console.page.locator(".result td")
 
 
+def lines(console):
+    return console.page.locator(".cm-line")
+
+
 def download(console, button):
     with console.page.expect_download() as saved:
         console.button(button).click()
@@ -129,7 +133,7 @@ def test_a_query_is_written_with_the_list_of_topics_and_its_result_is_drawn(cons
     console.button("Columns of shop.orders").click()
     expect(console.page.locator(".tables li li").filter(has_text="status")).to_contain_text("VARCHAR")
     console.button("id").click()
-    expect(console.page.get_by_label("Query")).to_have_value('select "id" from "shop.orders" limit 100')
+    expect(console.page.get_by_label("Query")).to_have_text('select "id" from "shop.orders" limit 100')
     run(console, "select status, count(*) as orders, sum(items) as items from shop.orders group by 1 order by 1")
     expect(cells(console)).to_have_text(["failed", "30", "60", "paid", "90", "180"])
     console.button("Chart").click()
@@ -164,6 +168,71 @@ def test_values_stay_exact_and_are_no_formulas_in_the_exports(console):
     assert (name, len(text.splitlines())) == ("result-first-10000-rows.csv", 10_001)
 
 
+def test_exports_have_one_kind_of_cell_in_a_column_and_nested_values_as_json(console):
+    nested = "{'a': [n, null], 'it''s': 'x\"'} s, '{\"n\":\n1.10}'::json j, null::int[] nothing"
+    run(console, f"select 1 / (3 - n) f, 10.5::decimal(38, 20) d, (10 ** (17 * n))::bigint long, {nested} from range(2) t(n)")
+    expect(cells(console).first).to_have_text("0.3333333333333333")
+    _, first, second = csv.reader(io.StringIO(download(console, "CSV")[1], newline=""))
+    assert (first[:3], second[0], second[2]) == (["0.3333333333333333", f"10.5{'0' * 19}", '="1"'], "0.5", f'="{10**17}"')
+    row = json.loads(download(console, "JSON Lines")[1].splitlines()[1], parse_float=str)
+    assert (row["s"], row["j"], row["nothing"]) == ({"a": [1, None], "it's": 'x"'}, {"n": "1.10"}, None)
+
+
+@pytest.mark.parametrize("width", [1360, 390])
+def test_no_cell_breaks_or_overprints_its_neighbour(console, width):
+    console.page.set_viewport_size({"width": width, "height": 900})
+    run(console, "select _timestamp, null::text n, * exclude (_timestamp) from shop.orders limit 3")
+    expect(console.page.locator(".result .null").first).to_be_visible()
+    fits = "cell => [...cell.children].every(one => one.getClientRects().length === 1) && cell.scrollWidth <= cell.clientWidth"
+    assert cells(console).evaluate_all(f"cells => cells.every({fits})")
+    assert console.page.evaluate("document.documentElement.scrollWidth") <= width
+    console.photograph(f"sql cells {width}")
+
+
+def test_topics_columns_and_fields_are_completed(console):
+    def complete(typed, wanted):
+        console.page.keyboard.type(typed)
+        expect(console.page.locator(".cm-tooltip-autocomplete:not(.cm-tooltip-autocomplete-disabled) [aria-selected]")).to_contain_text(wanted)
+        console.photograph("sql completion")
+        console.page.wait_for_timeout(200)  # the editor ignores keys just after the list has opened
+        console.page.keyboard.press("Tab")
+
+    console.sees("shop-avro")
+    console.page.get_by_label("Query").click()
+    complete("from shop.o", "shop.orders")
+    complete(" o join latest(shop-p", "shop-proto")
+    complete(") p on true\nselect stat", "status")
+    complete(", p.a", "at")
+    complete(", o._raw.val", "value")
+    expect(lines(console)).to_have_text(["from shop.orders o join latest(shop-proto) p on true", 'select status, p."at", o._raw.value'])
+    console.page.keyboard.press("Control+Enter")
+    console.sees("120 rows")
+
+
+def test_a_query_is_kept_and_a_topic_links_to_its_rows(console):
+    history = console.page.locator(".history li")
+    run(console, "select 42")
+    expect(cells(console)).to_have_text(["42"])
+    console.fill({"Query": "select 'not run'"})
+    console.page.get_by_role("link", name="Topics").click()
+    console.page.get_by_role("link", name="SQL", exact=True).click()
+    expect(lines(console)).to_have_text(["select 'not run'"])
+    console.page.reload()
+    expect(lines(console)).to_have_text(["select 'not run'"])
+    console.open("topics/shop.orders")
+    console.photograph("sql topic")
+    console.page.get_by_label("Tabs").get_by_role("link", name="SQL").click()
+    expect(lines(console)).to_have_text(['from "shop.orders" limit 100'])
+    expect(history).to_have_text(["select 'not run'", "select 42"])
+    history.last.get_by_role("button").click()
+    expect(lines(console)).to_have_text(["select 42"])
+    console.button("Log out ann").click()
+    console.fill({"User": "admin", "Password": "secret:admin"})
+    console.button("Log in").click()
+    console.sees("salaries")
+    expect(history).to_have_count(0)
+
+
 def test_a_link_shows_its_query_but_does_not_run_it(console):
     query = "select 'a&b=#?%' as text\nfrom shop.ordrs"
     console.fill({"Query": query})
@@ -174,7 +243,7 @@ def test_a_link_shows_its_query_but_does_not_run_it(console):
     console.page.on("request", lambda request: request.method == "POST" and posts.append(request.url))
     console.page.goto(link)
     console.sees("Read the query, then run it", "shop-avro")
-    expect(console.page.get_by_label("Query")).to_have_value(query)
+    expect(lines(console)).to_have_text(query.splitlines())
     assert posts == []
     console.button("Run").click()
     console.sees("did you mean shop.orders?")
@@ -210,7 +279,7 @@ def test_a_query_ends_with_its_gateway_and_the_page_says_so(console, node):
 
 def test_acls_hold_for_records_and_schemas(node):
     for query in ("from salaries", "select count(*) from audit"):
-        assert "AUTHORIZATION_FAILED" in outcome(node, query)["message"]
+        assert "AUTHORIZATION_FAILED; a query needs the right READ on topic" in outcome(node, query)["message"]
     copied = outcome(node, "select * exclude (_raw) from shop-copy")
     assert "needs the right DESCRIBE" in json.dumps(copied)
     assert outcome(node, "select bonus from salaries", "admin")["rows"] == [["9"]]

@@ -143,8 +143,8 @@ def _rows_as_text(relation: duckdb.DuckDBPyRelation, limits: Limits) -> tuple[li
 
 
 def _text_of(column: str, kind: Any) -> str:
-    """SQL for the text of a cell. That of a nested value is JSON."""
-    if kind.id in ("struct", "list", "array", "map"):
+    """SQL for the text of a cell. That of a nested value is JSON, on one line."""
+    if kind.id in ("struct", "list", "array", "map") or str(kind) == "JSON":
         return f"CASE WHEN {column} IS NOT NULL THEN {json_text(column, kind)} END"
     return f"{column}::VARCHAR"
 

@@ -1,9 +1,10 @@
 // Runs a query. The response is JSON Lines: progress, then a result or a failure. To close it stops the query.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { ApiError, apiUrl, asApiError, contentOf, send } from "../api";
+import { quoted } from "./names";
 
 export type Column = { name: string; type: string };
-/** Values are DuckDB's own texts, so that no digit is lost. */
+/** Values are DuckDB's own texts, so that no digit is lost. Those of nested types are JSON. */
 export type Cell = string | null;
 /** `cut`: why there are not all rows, or "". `warnings`: what else is missing. */
 export type Result = { columns: Column[]; rows: Cell[][]; cut: string; warnings: string[]; elapsed_ms: number };
@@ -36,6 +37,12 @@ async function execute(wanted: object, signal: AbortSignal, report: (progress: P
   throw new ApiError(0, "The connection ended before the query did", "Run it again");
 }
 
+export const columnsQuery = (topic: string) => `from ${quoted(topic)} limit 0`;
+
+export async function columnsOf(topic: string, signal: AbortSignal): Promise<Column[]> {
+  return (await execute({ query: columnsQuery(topic) }, signal, () => {})).columns;
+}
+
 /** One query at a time. It stops when its view is left. */
 export function useQuery() {
   const [state, setState] = useState<State>({});
@@ -61,4 +68,5 @@ export function useQuery() {
 }
 
 export const isNumeric = ({ type }: Column) => /^(U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER|BIGNUM|FLOAT|DOUBLE|DECIMAL\(\d+,\d+\))$/.test(type);
+export const isJson = ({ type }: Column) => /^(JSON$|STRUCT\(|MAP\()|\]$/.test(type);
 export const isTime = ({ type }: Column) => /^(DATE|TIMESTAMP[\w ]*)$/.test(type);

@@ -15,7 +15,7 @@ type Row = { number: number; cells: Cell[] };
 
 function Value({ cell }: { cell: Cell }) {
   const [whole, setWhole] = useState(false);
-  if (cell === null) return <i class="muted">NULL</i>;
+  if (cell === null) return <i class="muted null">NULL</i>;
   if (cell.length <= PREVIEW_CHARACTERS) return <code>{cell}</code>;
   if (whole) return <Code text={cell} />;
   return (
@@ -36,7 +36,7 @@ export function Results(result: Result) {
     (column, index): Column<Row> => ({
       title: column.name,
       show: (row) => <Value cell={row.cells[index] ?? null} />,
-      class: isNumeric(column) ? "right" : undefined,
+      class: isNumeric(column) ? "right" : "text",
     }),
   );
   const actions = (

@@ -1,25 +1,23 @@
 // The topics that a query can read. Their columns take a query of their own, so they are loaded when a topic is opened.
 import { ChevronDown, ChevronRight } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
-import { useApi } from "../api";
+import type { Resource } from "../api";
 import { count } from "../format";
 import { Card } from "../ui/layout";
 import { Empty, Load } from "../ui/states";
 import type { Summary } from "../views/topics";
-import { useQuery } from "./query";
+import { firstRows, quoted } from "./names";
+import { columnsQuery, useQuery } from "./query";
 
 const TOPICS_MAX = 100;
 
 /** Puts `text` at the editor's cursor, or `whole` into an empty editor. */
 type Insert = (text: string, whole?: string) => void;
 
-/** Always, because a name such as order is a keyword. */
-const quoted = (name: string) => `"${name.replaceAll('"', '""')}"`;
-
 function Columns({ topic, insert }: { topic: string; insert: Insert }) {
   const { result, error, run } = useQuery();
   useEffect(() => {
-    run(`from ${quoted(topic)} limit 0`);
+    run(columnsQuery(topic));
   }, [topic]);
   return (
     <Load from={{ data: result, error }}>
@@ -41,8 +39,7 @@ function Columns({ topic, insert }: { topic: string; insert: Insert }) {
   );
 }
 
-export function Tables({ insert }: { insert: Insert }) {
-  const topics = useApi<Summary[]>("topics", {}, 0);
+export function Tables({ topics, insert }: { topics: Resource<Summary[]>; insert: Insert }) {
   const [search, setSearch] = useState("");
   const [open, setOpen] = useState("");
   const fits = (name: string) => (search ? name.toLowerCase().includes(search.toLowerCase()) : !name.startsWith("_"));
@@ -59,7 +56,7 @@ export function Tables({ insert }: { insert: Insert }) {
         >
           {name === open ? <ChevronDown /> : <ChevronRight />}
         </button>
-        <button type="button" class="link" title={name} onClick={() => insert(quoted(name), `from ${quoted(name)} limit 100`)}>
+        <button type="button" class="link" title={name} onClick={() => insert(quoted(name), firstRows(name))}>
           {name}
         </button>
       </div>

@@ -53,7 +53,8 @@ export function Stats({ values }: { values: Record<string, Children> }) {
   );
 }
 
-export function Tabs({ base, current, titles }: { base: string[]; current: string; titles: string[] }) {
+/** `children`: links to other views. */
+export function Tabs({ base, current, titles, children }: { base: string[]; current: string; titles: string[]; children?: Children }) {
   return (
     <nav class="tabs" aria-label="Tabs">
       {titles.map((title) => (
@@ -61,6 +62,7 @@ export function Tabs({ base, current, titles }: { base: string[]; current: strin
           {title}
         </a>
       ))}
+      {children}
     </nav>
   );
 }

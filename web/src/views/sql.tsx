@@ -1,14 +1,18 @@
 import { Link, Play, Square } from "lucide-preact";
-import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { useApi } from "../api";
 import { bytes, count, counted, millis, sentence } from "../format";
 import { setQuery, useRoute } from "../router";
+import { useSession } from "../session";
+import { History, useHistory } from "../sql/history";
 import { type Progress, useQuery } from "../sql/query";
 import { Results } from "../sql/results";
 import { Tables } from "../sql/tables";
+import { useEditor } from "../sql/writing";
 import { Copyable } from "../ui/copy";
 import { Card, Page } from "../ui/layout";
 import { Empty, Failure, Load, Notice } from "../ui/states";
+import type { Summary } from "./topics";
 
 type Limits = { seconds: number; memory_bytes: number; rows: number };
 /** `obstacle`: why this user can run no query here. */
@@ -47,79 +51,69 @@ function progressText(progress?: Progress): string {
 
 /** The URL holds the query, but only the user starts it: a link may come from anybody. */
 function Workbench({ limits }: { limits: Limits }) {
-  const { query: linked = "", sample } = useRoute().query;
-  const editor = useRef<HTMLTextAreaElement>(null);
+  const { sample } = useRoute().query;
+  const topics = useApi<Summary[]>("topics", {}, 0);
+  const history = useHistory(useSession().user);
   const [shared, setShared] = useState("");
   const { running, progress, result, error, stopped, run, stop } = useQuery();
-  useLayoutEffect(() => {
-    if (editor.current) editor.current.value = linked;
-  }, [linked]);
+  const names = (topics.data ?? []).map((row) => row.topic);
+  const writing = useEditor({ topics: names, submit, changed: () => setShared(""), displaced: history.add });
+  const { editor, linked } = writing;
 
-  /** Not at each key: browsers limit how often a page may change its URL. */
-  function remember(): string {
-    const query = editor.current?.value ?? "";
-    setQuery({ query });
-    return query;
-  }
-  function submit(event: Event) {
-    event.preventDefault();
-    if (!running && editor.current?.reportValidity()) run(remember(), sample === "all");
+  function submit() {
+    const query = editor?.text() ?? "";
+    if (!query.trim()) editor?.focus();
+    if (running || !query.trim()) return;
+    writing.remember(query);
+    history.add(query);
+    run(query, sample === "all");
   }
   function share() {
-    remember();
+    writing.remember(editor?.text() ?? "");
     setShared(location.href);
   }
   function insert(text: string, whole = text) {
-    const field = editor.current;
-    field?.focus();
-    field?.setRangeText(field.value.trim() ? text : whole, field.selectionStart, field.selectionEnd, "end");
+    editor?.insert(editor.text().trim() ? text : whole);
+    editor?.focus();
+  }
+  function choose(query: string) {
+    writing.replace(query);
+    editor?.focus();
   }
 
   return (
     <div class="workbench">
       <div class="stack">
         <Card>
-          <form onSubmit={submit}>
-            <textarea
-              ref={editor}
-              aria-label="Query"
-              rows={7}
-              required
-              spellcheck={false}
-              autocapitalize="off"
-              placeholder={"select status, count(*) from orders\nwhere _timestamp > now() - interval 1 hour\ngroup by 1"}
-              onInput={() => setShared("")}
-              onBlur={remember}
-              onKeyDown={(event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && submit(event)}
-            />
-            <div class="toolbar search">
-              <button type="submit" class="primary" disabled={running} title="Ctrl+Enter">
-                <Play />
-                Run
-              </button>
-              <button type="button" disabled={!running} onClick={stop}>
-                <Square />
-                Stop
-              </button>
-              <button type="button" onClick={share}>
-                <Link />
-                Link
-              </button>
-              <label class="row" title="Finds rare fields of plain JSON, but reads the topics twice">
-                <input type="checkbox" checked={sample === "all"} onChange={() => setQuery({ sample: sample === "all" ? "" : "all" })} />
-                Sample all records
-              </label>
-              <small class="muted aside">
-                One SELECT, with at most {millis(1000 * limits.seconds)}, {bytes(limits.memory_bytes)} and {count(limits.rows)} rows
-              </small>
-            </div>
-          </form>
+          <div class="editor" ref={writing.host} />
+          <div class="toolbar search">
+            <button type="button" class="primary" onClick={submit} disabled={running || !editor} title="Ctrl+Enter">
+              <Play />
+              Run
+            </button>
+            <button type="button" disabled={!running} onClick={stop}>
+              <Square />
+              Stop
+            </button>
+            <button type="button" onClick={share}>
+              <Link />
+              Link
+            </button>
+            <label class="row" title="Finds rare fields of plain JSON, but reads the topics twice">
+              <input type="checkbox" checked={sample === "all"} onChange={() => setQuery({ sample: sample === "all" ? "" : "all" })} />
+              Sample all records
+            </label>
+            <small class="muted aside">
+              One SELECT, with at most {millis(1000 * limits.seconds)}, {bytes(limits.memory_bytes)} and {count(limits.rows)} rows
+            </small>
+          </div>
           {shared && (
             <div class="toolbar">
               <Copyable text={shared} what="the link" />
             </div>
           )}
         </Card>
+        {writing.error && <Failure error={writing.error} />}
         {running && (
           <div class="card toolbar">
             <progress aria-label="Progress of the query" max={progress?.total || 1} value={progress?.done ?? 0} />
@@ -137,7 +131,10 @@ function Workbench({ limits }: { limits: Limits }) {
           <Empty title="No result yet">{linked ? "Read the query, then run it." : "Write a query, or choose a topic."}</Empty>
         )}
       </div>
-      <Tables insert={insert} />
+      <div class="stack">
+        <Tables topics={topics} insert={insert} />
+        <History queries={history.queries} choose={choose} clear={history.clear} />
+      </div>
     </div>
   );
 }

@@ -3,8 +3,9 @@ import { bytes, count } from "../format";
 import type { Long } from "../json";
 import { Produce } from "../records/produce";
 import { Records } from "../records/records";
-import { go, link } from "../router";
+import { go, link, withQuery } from "../router";
 import { type Rights, useSession } from "../session";
+import { firstRows } from "../sql/names";
 import { Action, Input, type Values } from "../ui/forms";
 import { Badge, Card, Page, Stats, Tabs } from "../ui/layout";
 import { Load } from "../ui/states";
@@ -48,7 +49,9 @@ export function Topic({ topic, tab }: { topic: string; tab: string }) {
                 Health: <TopicHealth {...found} />,
               }}
             />
-            <Tabs base={["topics", topic]} current={tab} titles={["Records", "Partitions", "Consumers", "Settings"]} />
+            <Tabs base={["topics", topic]} current={tab} titles={["Records", "Partitions", "Consumers", "Settings"]}>
+              {found.may.includes("read") && <a href={withQuery(link("sql"), { query: firstRows(topic) })}>SQL</a>}
+            </Tabs>
             {tab === "records" && <Records topic={topic} />}
             {tab === "partitions" && <Partitions {...found} />}
             {tab === "consumers" && <GroupList topic={topic} />}
