@@ -45,7 +45,8 @@ class Table:
         self._link = link
         self._report = report
         self._window = window
-        self._topic = _describe(link, report, name)
+        is_continued = window.after is not None  # the next read returns what a transaction hides from this one
+        self._topic: Topic = link.patiently(link.source.describe, name) if is_continued else _describe(link, report, name)
         self._spans = reading.spans_of(link, self._topic, window)
         self.is_cut = sum(map(len, self._spans.values())) < sum(one.last_stable_offset - one.log_start_offset for one in self._topic.ranges)
         if (window.since_ms or 0) > 1000 * time.time() + AHEAD_MS_MAX:
