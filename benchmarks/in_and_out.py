@@ -63,22 +63,27 @@ def exporter(servers: str, topic: str, folder: str) -> Export:
     return Export(Link(connect({"bootstrap_servers": servers}, None, 30)), topic, Lake(folder, {}, topic), print)
 
 
-def many_rounds(servers: str, topic: str, folder: str, count: int) -> list[list[float]]:
-    """For each fifth of the rounds: CPU seconds of a round, and MB at its end."""
-    export = exporter(servers, topic, folder)
-    found = []
-    for part in range(5):
-        cpu_s = 0.0
-        for number in range(part * count // 5, (part + 1) * count // 5):
-            rows = pa.Table.from_pylist([order(number * ROUND_RECORDS + one) for one in range(ROUND_RECORDS)])
+def many_rounds(servers: str, folder: str, count: int) -> list[list[float]]:
+    """CPU seconds of a round and MB, in the first fifth of the rounds and in the last.
+
+    The speed of a machine drifts. So the time of the first fifth is that of a second table, which takes turns with the last fifth.
+    """
+    exports = {topic: exporter(servers, topic, f"{folder}/{topic}") for topic in ("young", "old")}
+    cpu_s = dict.fromkeys(exports, 0.0)
+    memory_mb = []
+    fifth = count // 5
+    for number in range(5 * fifth):
+        is_timed = number >= 4 * fifth
+        rows = pa.Table.from_pylist([order(number * ROUND_RECORDS + one) for one in range(ROUND_RECORDS)])
+        for topic in exports if is_timed else ["old"]:
             chronik.write_topic(topic, rows, key="id", bootstrap_servers=servers)
             started_s = time.process_time()
-            export.catch_up()
-            cpu_s += time.process_time() - started_s
-        found.append([cpu_s / (count / 5), psutil.Process().memory_info().rss / 1e6])
-    if export.tally.rows != count * ROUND_RECORDS:
-        raise SystemExit(f"the export has written {export.tally.rows} rows")
-    return found
+            exports[topic].catch_up()
+            cpu_s[topic] += (time.process_time() - started_s) * is_timed
+        memory_mb.append(psutil.Process().memory_info().rss / 1e6)
+    if exports["old"].tally.rows != 5 * fifth * ROUND_RECORDS:
+        raise SystemExit(f"the export has written {exports['old'].tally.rows} rows")
+    return [[cpu_s["young"] / fifth, max(memory_mb[:fifth])], [cpu_s["old"] / fifth, max(memory_mb[-fifth:])]]
 
 
 def run_here(what: str, servers: str, topic: str, argument: str) -> None:
@@ -101,7 +106,7 @@ def run_here(what: str, servers: str, topic: str, argument: str) -> None:
             "peer": lambda: peer_load(servers, topic, data),
             "scan": lambda: sum(map(len, chronik.read_topic(topic, bootstrap_servers=servers))),
             "export": export,
-            "rounds": lambda: many_rounds(servers, topic, folder, int(argument)),
+            "rounds": lambda: many_rounds(servers, folder, int(argument)),
         }
         started_s = time.process_time()
         result = work[what]()
@@ -140,7 +145,7 @@ def exports(cluster: Cluster, count: int, turns: int) -> Lines:
     for topic, size in (("small", count), ("large", 10 * count)):
         cluster.create_topic(topic, PARTITIONS)
         fill(cluster, topic, as_json, size, int(time.time() * 1000))
-        pairs = [(measure(cluster, "export", topic), measure(cluster, "scan", topic)) for _ in range(turns if topic == "small" else 1)]
+        pairs = [(measure(cluster, "export", topic), measure(cluster, "scan", topic)) for _ in range(turns)]
         (export_s, peak_mb, rows), (scan_s, _, scanned) = map(min, zip(*pairs, strict=True))
         if rows != scanned:
             raise SystemExit(f"the export has {rows} rows, and the scan {scanned}")
@@ -151,10 +156,11 @@ def exports(cluster: Cluster, count: int, turns: int) -> Lines:
 
 
 def rounds(cluster: Cluster, count: int, _: int) -> Lines:
-    cluster.create_topic("rounds", PARTITIONS)
-    parts = measure(cluster, "rounds", "rounds", count)[2]
-    yield f"{count} rounds, by fifths: {', '.join(f'{1000 * cpu_s:.0f} ms and {mb:.0f} MB' for cpu_s, mb in parts)}", True
-    yield _level("last fifth to first: CPU time of a round", parts[0], parts[-1])
+    for topic in ("young", "old"):
+        cluster.create_topic(topic, PARTITIONS)
+    parts = measure(cluster, "rounds", "", count)[2]
+    costs = ", then ".join(f"{1000 * cpu_s:.0f} ms and {mb:.0f} MB" for cpu_s, mb in parts)
+    yield _level(f"the first and the last fifth of {count} rounds: {costs}; CPU time", *parts)
 
 
 def _level(name: str, first: Any, last: Any) -> tuple[str, bool]:
@@ -164,8 +170,8 @@ def _level(name: str, first: Any, last: Any) -> tuple[str, bool]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--load", type=int, default=500_000, help="rows of a load. 0 leaves this out")
-    parser.add_argument("--export", type=int, default=600_000, help="records of the smaller export. 0 leaves this out")
+    parser.add_argument("--load", type=int, default=300_000, help="rows of a load. 0 leaves this out")
+    parser.add_argument("--export", type=int, default=300_000, help="records of the smaller export. 0 leaves this out")
     parser.add_argument("--rounds", type=int, default=1000, help=f"of an export that follows, with {ROUND_RECORDS} records each. 0 leaves this out")
     parser.add_argument("--turns", type=int, default=2, help="the cheapest counts")
     parser.add_argument("--here", nargs=4, help=argparse.SUPPRESS)

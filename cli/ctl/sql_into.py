@@ -8,12 +8,15 @@ import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 
+import duckdb
+
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError, WriteError
 from chronik._sql.kafka_source import KafkaSource
 from chronik._sql.loading.files import Files, is_text_file, paths_of
 from chronik._sql.loading.inputs import guesses_types, of_relation
 from chronik._sql.loading.load import NOTHING_STORED, RANGES_SHOWN, Load
+from chronik._sql.names import split_statements
 from cli.ctl.command import Answer
 from cli.ctl.exits import CommandError
 from cli.ctl.output import counted
@@ -30,10 +33,7 @@ def run_into(engine: Engine, source: KafkaSource, patience_s: float, query: str,
     try:
         with Load(source, topic, patience_s) as load:
             with progress_bar("reading", "rows") as show, Files(csv, _note, lambda rows: show(rows, 0)) as files, engine.running():
-                relation = engine.sql(_with_checked_files(engine, files, query))
-                if relation is None:
-                    raise SqlError("query", "the last statement has no rows for --into; end with a query, such as: from 'orders.csv'")
-                rows = of_relation(relation)
+                rows = of_relation(_last_result(engine, _with_checked_files(engine, files, query)))
                 load.encode(rows.schema, rows, key, show)
             for warning in engine.warnings():
                 _note(warning)
@@ -55,6 +55,18 @@ def run_into(engine: Engine, source: KafkaSource, patience_s: float, query: str,
     return Answer({"topic": topic, "records": load.rows, "created": load.has_created_topic}, [text if is_verbatim else f"{text}, {form}"])
 
 
+def _last_result(engine: Engine, text: str) -> duckdb.DuckDBPyRelation:
+    """Other statements than queries return a count, which is no row for a topic."""
+    *earlier, last = split_statements(text) or [""]
+    for statement in earlier:
+        engine.sql(statement)
+    prepared = engine.prepare(last)
+    kinds = [one.type for one in engine.connection.extract_statements(prepared)]
+    if kinds[-1:] != [duckdb.StatementType.SELECT]:
+        raise SqlError("query", "the last statement has no rows for --into; end with a query, such as: from 'orders.csv'")
+    return engine.connection.sql(prepared)
+
+
 def _with_checked_files(engine: Engine, files: Files, query: str) -> str:
     """CSV and JSON files that the query names as tables become tables of that name, which DuckDB prefers to its own readers."""
     checked: set[str] = set()
@@ -62,7 +74,8 @@ def _with_checked_files(engine: Engine, files: Files, query: str) -> str:
     def replaced(found: re.Match[str]) -> str:
         name = _name_of(found)
         is_argument = any(call.start() <= found.start() < call.end() for call in _READER_CALL.finditer(query))
-        if is_argument or not is_text_file(name) or not paths_of(name) or name in engine.topics():
+        is_surely_file = found[2] is not None and "," not in found[1] and "://" not in name
+        if is_argument or not is_text_file(name) or not (is_surely_file or paths_of(name)) or name in engine.topics():
             return found[0]
         if name not in checked:
             checked.add(name)

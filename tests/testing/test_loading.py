@@ -126,6 +126,7 @@ def test_a_late_bad_row_or_a_hidden_misfit_stores_nothing(node):
     node.produce("mixed", '{"a": 1}', '{"a": 1}', "no JSON")
     refused = ctl(node, "select a from mixed", "--into", "untouched")
     assert (refused.returncode, "Nothing was stored" in refused.stderr) == (1, True)
+    assert ctl(node, "create table a as select 1", "--into", "untouched").returncode == 2
     assert node.records("untouched") == []
 
 

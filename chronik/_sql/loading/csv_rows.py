@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import io
 import re
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -111,11 +112,12 @@ class CsvFile:
         held: list[Row] = []
         last: Row | None = None
         with self._open(done) as text:
-            while lines := text.readlines(BLOCK_CHARS):
-                cells = None if footer else self._maybe_regular(lines)
-                numbers: Sequence[int] = range(done + 1, done + 1 + len(lines))
+            while block := text.read(BLOCK_CHARS) + text.readline():
+                cells = None if footer else self._maybe_regular(block)
+                numbers: Sequence[int]
                 if cells is None:
-                    rows = _up_to(self._rows(chain(lines, text), done), numbers[-1])
+                    lines = io.StringIO(block, newline="").readlines()
+                    rows = _up_to(self._rows(chain(lines, text), done), done + len(lines))
                     done = rows[-1][0]
                     held += filter(_has_values, rows)
                     ready = held[: max(len(held) - footer, 0)]
@@ -123,6 +125,7 @@ class CsvFile:
                     cells = self._columns(ready)
                     numbers = [line for line, _ in ready]
                 else:
+                    numbers = range(done + 1, done + 1 + len(cells[0]))
                     done = numbers[-1]
                 if numbers:
                     last = numbers[-1], [column[-1].as_py() for column in cells]
@@ -133,15 +136,14 @@ class CsvFile:
     def _place(self, numbers: Sequence[int], row: int) -> str:
         return f"{self.path}, line {numbers[row]}"
 
-    def _maybe_regular(self, lines: list[str]) -> list[pa.Array] | None:
+    def _maybe_regular(self, block: str) -> list[pa.Array] | None:
         """The fast way for lines that are one plain row each. Arrow's parser would also accept wrong quotes, so a pattern checks those."""
         if self._has_spaces or self.delimiter not in DELIMITERS or self._header != self.names:
             return None
         cell = rf'("([^"\r\n]|"")*"|[^"\r\n{self.delimiter}]*)'
-        block = "".join(lines)
-        if '"' in block and pc.match_substring_regex(pa.array(lines), rf"^{cell}([{self.delimiter}]{cell})*\r?\n?$").false_count:
-            return None
         data = block.encode()
+        if b'"' in data and pc.match_substring_regex(pa.array([data]), rf"^{cell}([{self.delimiter}\r\n]{cell})*$").false_count:
+            return None
         reading = pyarrow.csv.ReadOptions(use_threads=False, block_size=len(data) + 1, column_names=self.names)
         as_text = pyarrow.csv.ConvertOptions(column_types=dict.fromkeys(self.names, pa.string()))
         try:
@@ -149,7 +151,8 @@ class CsvFile:
         except pa.ArrowInvalid:
             return None
         may_be_no_data = pc.is_in(pc.utf8_trim_whitespace(table[0]), pa.array(["", self.names[0]]))
-        is_regular = len(table) == len(lines) and not pc.any(may_be_no_data).as_py() and not block.startswith("\ufeff")
+        line_count = data.count(b"\n") + (not data.endswith(b"\n"))
+        is_regular = len(table) == line_count and not pc.any(may_be_no_data).as_py() and not block.startswith("\ufeff")
         return [column.combine_chunks() for column in table.columns] if is_regular else None
 
     def _columns(self, batch: list[Row]) -> list[pa.Array]:

@@ -10,14 +10,14 @@ from typing import Any
 
 import duckdb
 import pyarrow as pa
-from pyarrow import types
 
 from chronik._sql.errors import SqlError
-from chronik._sql.fixing import fitted, is_list
+from chronik._sql.fixing import fitted
 from chronik._sql.loading.files import Files
 from chronik._sql.types import JSON
 
 BATCH_ROWS = 16_384
+_CHANGED_FOR_ARROW = ("variant", "time with time zone", "uhugeint", "bit")
 _GUESSING = re.compile(r"\bread_(csv|json|ndjson)\w*\s*\(|\.(csv|tsv|json|jsonl|ndjson)(\.gz)?['\"]", re.IGNORECASE)
 _NAMES_TYPES = re.compile(r"\b(all_varchar|columns|read_\w+_objects)\b", re.IGNORECASE)
 
@@ -63,7 +63,7 @@ def of_relation(relation: duckdb.DuckDBPyRelation) -> pa.RecordBatchReader:
     kinds = relation.types
     names = relation.columns
     reader = relation.to_arrow_reader(BATCH_ROWS)
-    schema = pa.schema([(name, _with_json(field.type, kind)) for name, field, kind in zip(names, reader.schema, kinds, strict=True)])
+    schema = pa.schema([(name, _with_json(field.type, kind, name)) for name, field, kind in zip(names, reader.schema, kinds, strict=True)])
 
     def batches() -> Iterator[pa.RecordBatch]:
         for batch in reader:
@@ -72,13 +72,14 @@ def of_relation(relation: duckdb.DuckDBPyRelation) -> pa.RecordBatchReader:
     return pa.RecordBatchReader.from_batches(schema, batches())
 
 
-def _with_json(kind: pa.DataType, own: Any) -> pa.DataType:
-    if "JSON" not in str(own):
-        return kind
+def _with_json(kind: pa.DataType, own: Any, column: str) -> pa.DataType:
+    """`own`: DuckDB's type."""
+    if own.id in _CHANGED_FOR_ARROW:
+        raise SqlError("query", f"column {column} has the type {own}, which would be changed; cast it to text or JSON")
     if str(own) == "JSON":
         return JSON
-    if types.is_struct(kind):
-        return pa.struct([(field.name, _with_json(field.type, child)) for field, (_, child) in zip(kind, own.children, strict=True)])
-    if types.is_map(kind):
-        return pa.map_(kind.key_type, _with_json(kind.item_type, own.children[1][1]))
-    return pa.list_(_with_json(kind.value_type, own.children[0][1])) if is_list(kind) else kind
+    if own.id == "struct":
+        return pa.struct([(field.name, _with_json(field.type, child, column)) for field, (_, child) in zip(kind, own.children, strict=True)])
+    if own.id == "map":
+        return pa.map_(kind.key_type, _with_json(kind.item_type, own.children[1][1], column))
+    return pa.list_(_with_json(kind.value_type, own.children[0][1], column)) if own.id in ("list", "array") else kind

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from functools import cache
+from functools import cache, reduce
+from itertools import pairwise
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,6 +25,7 @@ RECORD_OVERHEAD_BYTES = 32
 HASHED_KEY_BYTES_MAX = 256
 """Arrow takes a step for each four bytes of the longest key, so longer keys are hashed one by one."""
 _NOTHING = pa.scalar(b"", BYTES)
+_ZERO = pa.scalar(b"\0", BYTES)
 _PADDINGS = pa.array([b"", b"\0\0\0", b"\0\0", b"\0"], BYTES)
 
 
@@ -68,35 +70,41 @@ def _fold(words: pa.Array, bits: int) -> pa.Array:
     return pc.bit_wise_xor(words, pc.shift_right(words, _word(bits)))
 
 
-def pack(parts: pa.RecordBatch, batch_bytes: int, now_ms: int) -> Iterator[Packed]:
-    """The records of one partition, in their order. A batch has at least one, and otherwise at most `batch_bytes`."""
-    sizes = pa.scalar(RECORD_OVERHEAD_BYTES, pa.int64())
-    for name in ("key", "value", "headers"):
-        sizes = pc.add(sizes, pc.binary_length(parts[name]).fill_null(0))
-    ends = memoryview(pc.cumulative_sum(sizes).buffers()[1]).cast("B")[: 8 * len(parts)].cast("q")
-    start = 0
-    while start < len(parts):
-        fitting = bisect_right(ends, batch_bytes + (ends[start - 1] if start else 0)) - start
-        count = min(max(fitting, 1), BATCH_RECORDS_MAX)
-        yield _packed(parts.slice(start, count), now_ms)
-        start += count
-
-
-def _packed(parts: pa.RecordBatch, now_ms: int) -> Packed:
+def pack(parts: pa.RecordBatch, ends: Sequence[int], batch_bytes: int, now_ms: int) -> Iterator[Packed]:
+    """The records in their order. `ends`: the rows before which a partition ends. A batch has one record, or at most `batch_bytes`."""
+    cuts = _cuts(parts, ends, batch_bytes)
+    batch_numbers = pc.run_end_decode(pa.RunEndEncodedArray.from_arrays(pa.array(cuts[1:], pa.int64()), pa.arange(0, len(cuts) - 1)))
+    firsts = pa.array(cuts, pa.int64()).take(batch_numbers)
     times_ms = parts["timestamp"].fill_null(now_ms)
     pieces = [
-        pa.scalar(b"\0", BYTES),  # the attributes
-        _varints(pc.subtract(times_ms, times_ms[0])),
-        _small_varints()[: len(parts)],
+        _ZERO,  # the attributes
+        _varints(pc.subtract(times_ms, times_ms.take(firsts))),
+        _varints(pc.subtract(pa.arange(0, len(parts)), firsts)),
         *_with_length(parts["key"]),
         *_with_length(parts["value"]),
-        parts["headers"].fill_null(b"\0"),
+        parts["headers"].fill_null(_ZERO),
     ]
-    lengths = pa.scalar(0, pa.int64())
-    for piece in pieces:
-        lengths = pc.add(lengths, pc.binary_length(piece))
+    if parts["timestamp"].null_count == len(parts):
+        pieces[:2] = [pa.scalar(b"\0\0", BYTES)]  # each array costs a step for each record
+    if parts["headers"].null_count == len(parts):
+        pieces[-1] = _ZERO
+    lengths = reduce(pc.add, map(pc.binary_length, pieces))
     records = pc.binary_join_element_wise(_varints(lengths), *pieces, _NOTHING)
-    return Packed.of(data_of(records), len(parts), times_ms[0].as_py(), pc.max(times_ms).as_py())
+    for start, end in pairwise(cuts):
+        yield Packed.of(data_of(records[start:end]), end - start, times_ms[start].as_py(), pc.max(times_ms[start:end]).as_py())
+
+
+def _cuts(parts: pa.RecordBatch, ends: Sequence[int], batch_bytes: int) -> list[int]:
+    """The first row of each batch, and the end of the last."""
+    sizes = reduce(pc.add, (pc.binary_length(parts[name]).fill_null(0) for name in ("key", "value", "headers")))
+    totals = memoryview(pc.cumulative_sum(pc.add(sizes, RECORD_OVERHEAD_BYTES)).buffers()[1]).cast("B")[: 8 * len(parts)].cast("q")
+    cuts = [0]
+    for end in ends:
+        while cuts[-1] < end:
+            start = cuts[-1]
+            fitting = bisect_right(totals, batch_bytes + (totals[start - 1] if start else 0))
+            cuts.append(min(max(fitting, start + 1), start + BATCH_RECORDS_MAX, end))
+    return cuts
 
 
 def _with_length(fields: pa.Array) -> tuple[pa.Array, pa.Array]:

@@ -64,14 +64,12 @@ class Sending:
 
     def _packs(self, chunk: pa.RecordBatch, partitions: pa.Array, rows: pa.Array) -> Iterable[_Pack]:
         """`rows` are sorted by partition."""
-        runs = pc.run_end_encode(partitions.take(rows))
-        parts = chunk.take(rows)
-        now_ms = int(1000 * time.time())
+        in_order = partitions.take(rows)
+        ends = pc.run_end_encode(in_order).run_ends.to_pylist()
         start = 0
-        for partition, end in zip(runs.values.to_pylist(), runs.run_ends.to_pylist(), strict=True):
-            for packed in pack(parts[start:end], self._batch_bytes, now_ms):
-                yield _Pack(partition, packed, rows[start : start + packed.length])
-                start += packed.length
+        for packed in pack(chunk.take(rows), ends, self._batch_bytes, int(1000 * time.time())):
+            yield _Pack(in_order[start].as_py(), packed, rows[start : start + packed.length])
+            start += packed.length
 
     def _attempt(self, packs: list[_Pack]) -> pa.Array:
         """Returns the rows that are to be sent again, in smaller batches."""

@@ -58,7 +58,7 @@ def test_partitions_and_batches_are_those_of_the_plain_functions(seed):
     parts = pa.RecordBatch.from_pylist(rows, PARTS)[1:]
     records = records[1:]
     assert partitions_of(parts["key"], 7, 3).to_pylist() == [3 if one.key is None else partition_of(one.key, 7) for one in records]
-    for packed in pack(parts, 20_000, 0):
+    for packed in pack(parts, [len(parts) // 2, len(parts)], 20_000, 0):
         assert packed.batch((1, 2, 3)) == build_batch(records[: packed.length], producer=(1, 2, 3))
         assert len(packed.value) < 20_100
         records = records[packed.length :]
@@ -137,6 +137,7 @@ def test_json_of_duckdb_stays_json_with_all_digits():
         ("select 1 a, unnest([null, 'value.a: no']) _error", "row 2: it lacks what did not fit"),
         ("select 1 a, timestamp '2026-01-01' _timestamp", "needs a time with a zone"),
         ("select 1 a, timestamptz '2026-01-01 00:00:00.0001Z' _timestamp", "column _timestamp"),
+        *((f"select [{{a: {value}}}] c", "column c has the type") for value in ("1::variant", "'10:00:00+02'::timetz", "1::uhugeint", "'1'::bit")),
         ("select 1 _offset", "no column is left"),
     ],
 )
