@@ -103,6 +103,7 @@ def test_exports_that_overtake_each_other_and_die_write_each_record_once(scene, 
 def test_new_fields_become_columns_at_any_depth(scene):
     scene.export({"id": 1, "later": None, "to": {"city": "Ulm"}, "items": [{"a": 1}]})
     scene.export({"id": 2, "later": 5, "to": {"zip": "01"}, "items": [{"b": True}], "any": [1, "a"]})
+    assert DeltaTable(scene.path).optimize.compact()["numFilesRemoved"] == 2
     scene.export({"id": 3, "any": [{"x": 1}]})
     assert scene.rows("later", "to", "items", "any", "_error") == [
         (None, {"city": "Ulm", "zip": None}, [{"a": 1, "b": None}], None, None),
@@ -144,6 +145,7 @@ def test_types_that_delta_lacks_lose_nothing_and_avro_may_widen(scene):
     fields |= {"n": "long", "f": "double", "local": logical("long", "local-timestamp-millis"), "pay": ["string", "long"]}
     scene.export(scene.avro(fields, value | {"n": 1 << 40, "f": 0.1, "local": 1000, "pay": 7}))
     scene.export(scene.avro(fields, value | {"local": 0, "pay": "x"}))
+    assert DeltaTable(scene.path).optimize.compact()["numFilesRemoved"] == 3
     second = scene.rows("n", "f", "at", "clock", "price", "local", "pay")[1]
     times = "1970-01-01 00:00:01.000000001+00", "00:00:01.500000"
     assert second == (1 << 40, 0.1, *times, Decimal("1.25"), datetime(1970, 1, 1, 0, 0, 1), {"string": None, "long": 7})
