@@ -93,7 +93,7 @@ def run(
                 engine.add_table(name, table)
             relation = engine.sql(query, params)
             # None as in DuckDB, whose users should not have to test for it
-            return None if relation is None else as_result(engine.connection, relation)  # type: ignore[return-value]
+            return None if relation is None else as_result(engine.connection, relation, engine.hints())  # type: ignore[return-value]
     except SqlError as error:
         raise _for_python(error) from None
 

@@ -250,6 +250,10 @@ class Engine:
         """What the result of the last query lacks, as sentences."""
         return self._report.warnings()
 
+    def hints(self) -> list[str]:
+        """Likely causes if the last query fails at a type."""
+        return [hint for one in self._pitfalls for hint in one.hints()]
+
     def _explain(self, error: Exception) -> SqlError | None:
         """None for an error that is not DuckDB's."""
         text = str(error)
@@ -263,9 +267,8 @@ class Engine:
         if missing is not None:
             return self._failures[missing] or self._link.once(explain_missing, self._link.source, missing, self.topics())
         if isinstance(error, duckdb.BinderException | duckdb.ConversionException):
-            hints = [hint for one in self._pitfalls for hint in one.hints()]
             origins = self._origins_of_columns() if isinstance(error, duckdb.BinderException) else ()
-            text = "\n".join(dict.fromkeys([text, *self._report.notes(), *hints, *origins]))
+            text = "\n".join(dict.fromkeys([text, *self._report.notes(), *self.hints(), *origins]))
         return SqlError("query" if isinstance(error, _QUERY_ERRORS) else "failed", text)
 
     def _missing_table(self, error: Exception) -> str | None:

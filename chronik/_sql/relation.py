@@ -1,19 +1,29 @@
-"""The relation that `chronik.sql` returns: DuckDB's, but it can be combined with other results, and prints the fields of a topic."""
+"""The relation that `chronik.sql` returns: DuckDB's, but it combines with other results, prints the fields of a topic, and advises in errors."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache, wraps
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
-from duckdb import DuckDBPyConnection, DuckDBPyRelation, InvalidInputException
+from duckdb import ConversionException, DuckDBPyConnection, DuckDBPyRelation, InvalidInputException
 
 _UNPRINTED = ("_headers", "_tombstone", "_error", "_raw", "_schema_id", "_schema_name")
 """DuckDB leaves out the middle of a table that is too wide. These would be printed in place of the fields."""
 _COMBINING = ("join", "cross", "union", "union_by_name", "except_", "intersect")
-_CONNECTIONS: WeakKeyDictionary[DuckDBPyRelation, DuckDBPyConnection] = WeakKeyDictionary()
+_READING = ("fetchall", "fetchnumpy", "df", "pl", "to_arrow_table", "show")
+
+
+class _Origin(NamedTuple):
+    """`hints`: likely causes if a value cannot be converted, which DuckDB finds only when it reads."""
+
+    connection: DuckDBPyConnection
+    hints: Sequence[str]
+
+
+_ORIGINS: WeakKeyDictionary[DuckDBPyRelation, _Origin] = WeakKeyDictionary()
 
 
 def adopt(connection: DuckDBPyConnection, other: DuckDBPyRelation) -> DuckDBPyRelation:
@@ -22,33 +32,45 @@ def adopt(connection: DuckDBPyConnection, other: DuckDBPyRelation) -> DuckDBPyRe
     return connection.from_arrow(other.to_arrow_table()).project(", ".join(typed)).set_alias(other.alias)
 
 
-def as_result(connection: DuckDBPyConnection, relation: DuckDBPyRelation) -> DuckDBPyRelation:
+def as_result(connection: DuckDBPyConnection, relation: DuckDBPyRelation, hints: Sequence[str]) -> DuckDBPyRelation:
     """Give `relation` a subclass that uses only its public methods. If a version of DuckDB does not allow that, it stays as it is."""
     with suppress(TypeError):
-        _CONNECTIONS[relation] = connection
+        _ORIGINS[relation] = _Origin(connection, hints)
         relation.__class__ = _result_class()
     return relation
 
 
 @cache
 def _result_class() -> type:
-    members = {"__slots__": (), "__str__": _printed, "__repr__": _printed, **{name: _combining(name) for name in _COMBINING}}
+    members: dict[str, Any] = {"__slots__": (), "__str__": _advising(_printed), "__repr__": _advising(_printed)}
+    members |= {name: _combining(getattr(DuckDBPyRelation, name)) for name in _COMBINING if hasattr(DuckDBPyRelation, name)}
+    members |= {name: _advising(getattr(DuckDBPyRelation, name)) for name in _READING if hasattr(DuckDBPyRelation, name)}
     return type("DuckDBPyRelation", (DuckDBPyRelation,), members)
 
 
-def _combining(name: str) -> Callable[..., DuckDBPyRelation]:
-    combine = getattr(DuckDBPyRelation, name)
+def _advising(read: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(read)
+    def method(self: DuckDBPyRelation, *arguments: Any, **options: Any) -> Any:
+        try:
+            return read(self, *arguments, **options)
+        except ConversionException as error:
+            error.args = ("\n".join([str(error), *_ORIGINS[self].hints]),)
+            raise
 
+    return method
+
+
+def _combining(combine: Callable[..., DuckDBPyRelation]) -> Callable[..., DuckDBPyRelation]:
     @wraps(combine)
     def method(self: DuckDBPyRelation, *arguments: Any, **options: Any) -> DuckDBPyRelation:
-        connection = _CONNECTIONS[self]
+        connection, hints = _ORIGINS[self]
         try:
             combined = combine(self, *arguments, **options)
         except InvalidInputException:  # DuckDB has no public way to ask for the connection of a relation
             if not arguments:
                 raise
             combined = combine(self, adopt(connection, arguments[0]), *arguments[1:], **options)
-        return as_result(connection, combined)
+        return as_result(connection, combined, hints)
 
     return method
 

@@ -116,6 +116,9 @@ def test_json_that_is_used_as_json_is_not_reported(mixed, query):
 def test_the_advice_for_json_is_in_errors_and_finds_the_texts(mixed):
     with pytest.raises(SqlError, match=r"Write \(status ->> '\$'\)"):
         mixed.rows("select count(*) from t where status = 'paid'")
+    for read in (lambda one: one.fetchall(), lambda one: one.df(), lambda one: one.to_arrow_table(), str):
+        with warnings.catch_warnings(action="ignore"), pytest.raises(duckdb.ConversionException, match=r"Write \(status ->> '\$'\)"):
+            read(sql(mixed, "select count(*) from t where status = 'paid'"))
     assert mixed.rows("select count(*) from t where (status ->> '$') = 'paid'") == [(5,)]
 
 
