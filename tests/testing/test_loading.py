@@ -79,6 +79,15 @@ def test_rows_read_back_the_same(node, kind):
     assert [one.key for one in node.records(kind)] == [b"%d" % row["id"] for row in ROWS]
 
 
+def test_the_path_of_a_csv_or_json_file(node):
+    Path("a.csv").write_text("zip;n\n01067; 1,5\n")
+    Path("a.jsonl").write_text('{"zip": "01067", "n": 1.5}')
+    with pytest.warns(chronik.SqlWarning, match="to keep all characters of 01067"):
+        chronik.write_topic("files", "a.csv", csv={"decimal": "comma"}, **addresses(node))
+    chronik.write_topic("files", "*.jsonl", **addresses(node))
+    assert [one.value for one in node.records("files")] == [b'{"zip":"01067","n":1.5}'] * 2
+
+
 def test_times_and_decimals_read_back_with_the_schema_of_the_frame(node):
     moment = datetime(2026, 3, 1, 9, 30, 0, 1, UTC)
     table = pa.table({"at": [moment], "local": [moment.replace(tzinfo=None)], "day": [moment.date()], "price": [Decimal("0.10")]})

@@ -73,6 +73,7 @@ class CsvColumn:
         """By kind, the place and the text of its first value."""
         self._digits = {".": (0, 0), ",": (0, 0)}
         """By decimal separator, the most digits before and after it."""
+        self._has_spaces = False
         self._decimal = "."
         self._type = pa.string()
 
@@ -82,12 +83,20 @@ class CsvColumn:
             cells = _without(cells, pc.is_in(pc.utf8_trim_whitespace(cells), pa.array(self._options.null, pa.string())))
         cells = _without(cells, pc.equal(cells, ""))
         if not self._is_text:
-            self._classify(_trimmed(cells), place_of)
+            self._classify(cells, place_of)
             self._is_text = self._counts["text"] > max(WORDS_MIN, 0.9 * self._counts.total())
         return cells
 
-    def _classify(self, texts: pa.Array, place_of: PlaceOf) -> None:
+    def _classify(self, cells: pa.Array, place_of: PlaceOf) -> None:
         """Each distinct value is matched once, and the usual kinds come first."""
+        if _are_integers(cells):
+            first = pc.index(cells.is_valid(), True).as_py()
+            self._examples.setdefault("integer", (place_of(first), cells[first].as_py()))
+            self._counts["integer"] += len(cells) - cells.null_count
+            self._measure("integer", cells)
+            return
+        texts = _trimmed(cells)
+        self._has_spaces |= not texts.equals(cells)
         counted = pc.value_counts(texts.drop_null())
         rest, counts = counted.field("values"), counted.field("counts")
         for kind, pattern in _IN_ORDER.items():
@@ -178,7 +187,7 @@ class CsvColumn:
         """Raises SqlError."""
         if self._type == pa.string():
             return cells
-        texts = _trimmed(cells)
+        texts = _trimmed(cells) if self._has_spaces else cells
         is_plain = self._decimal == "." and self._counts.keys() <= {"integer", "point", "point or thousands", "boolean"}
         texts = texts if is_plain else _plain(texts, self._decimal)
         if self._type == pa.float64():
@@ -190,6 +199,14 @@ class CsvColumn:
     def _fail(self, kind: str, text: str) -> NoReturn:
         place, value = self._examples[kind]
         raise SqlError("failed", f"{place}, column {self.name}: {value[:60]!r} {text}. The CSV option text={self.name} keeps the column as text")
+
+
+def _are_integers(cells: pa.Array) -> bool:
+    """The fast test for the usual case: at least one value, and all are up to 18 digits without a sign or a leading zero."""
+    if cells.null_count == len(cells) or pc.ascii_is_decimal(cells).false_count:
+        return False
+    lengths = pc.binary_length(cells)
+    return pc.max(lengths).as_py() <= 18 and not pc.and_(pc.starts_with(cells, "0"), pc.greater(lengths, 1)).true_count
 
 
 def _without(cells: pa.Array, mask: pa.Array) -> pa.Array:

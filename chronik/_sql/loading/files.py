@@ -1,6 +1,6 @@
 """Reads the files of a load. CSV and JSON are read by our own rules, because DuckDB and pyarrow guess types from a sample and change values.
 
-Each is read twice: once to check all of it, and once to convert it. The result is a temporary file, so memory does not grow with it.
+Each is read twice: once to check all of it, and once to convert it. What lies between is in a temporary file, so memory does not grow with it.
 """
 
 from __future__ import annotations
@@ -8,7 +8,8 @@ from __future__ import annotations
 import glob
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from itertools import count
 from tempfile import TemporaryDirectory
 from typing import Self
@@ -35,6 +36,14 @@ def paths_of(pattern: str) -> list[str]:
     return [path] if os.path.isfile(path) else sorted(filter(os.path.isfile, glob.glob(path, recursive=True)))
 
 
+@contextmanager
+def _reading(pattern: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise SqlError("failed", f"cannot read {pattern}: {error}") from None
+
+
 class Files:
     """A context manager. `note` gets what was assumed about a file; `progress` the rows that were read. Everything raises SqlError."""
 
@@ -54,7 +63,8 @@ class Files:
 
     def reader(self, pattern: str) -> pa.RecordBatchReader:
         if is_text_file(pattern):
-            return self.table(pattern).to_reader()
+            with _reading(pattern):
+                return pa.RecordBatchReader.from_batches(*self._rows(pattern))
         if not pattern.lower().endswith(".parquet"):
             raise SqlError("query", f"{pattern} must end in .csv, .tsv, .txt, .json, .jsonl, .ndjson or .parquet")
         paths = self._paths(pattern)
@@ -63,11 +73,12 @@ class Files:
 
     def table(self, pattern: str) -> pa.Table:
         """Of CSV or JSON files."""
+        with _reading(pattern):
+            return self._stored(*self._rows(pattern))
+
+    def _rows(self, pattern: str) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         paths = self._paths(pattern)
-        try:
-            return self._csv(paths) if _CSV.search(pattern) else self._stored(*json_batches(paths, self._note, self._progress))
-        except OSError as error:
-            raise SqlError("failed", f"cannot read {pattern}: {error}") from None
+        return self._csv(paths) if _CSV.search(pattern) else json_batches(paths, self._note, self._progress)
 
     def check_options_were_used(self) -> None:
         if self._has_unused_options:
@@ -79,7 +90,7 @@ class Files:
             raise SqlError("not_found", f"there is no file {pattern}")
         return paths
 
-    def _csv(self, paths: list[str]) -> pa.Table:
+    def _csv(self, paths: list[str]) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         self._has_unused_options = False
         files = [CsvFile(path, self._options, self._note) for path in paths]
         names = files[0].names
@@ -101,7 +112,7 @@ class Files:
         texts = self._stored(pa.schema(dict.fromkeys(names, pa.string())), checked())
         schema = pa.schema({column.name: column.decide(self._note) for column in columns})
         converted = ([column.convert(one) for column, one in zip(columns, batch.columns, strict=True)] for batch in texts.to_batches())
-        return self._stored(schema, (pa.record_batch(arrays, schema=schema) for arrays in converted))
+        return schema, (pa.record_batch(arrays, schema=schema) for arrays in converted)
 
     def _stored(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.Table:
         path = os.path.join(self._folder.name, f"{next(self._numbers)}.arrow")
