@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 import chronik
 from chronik._topics.outbox import commands
+from chronik._topics.outbox.status import UNKNOWN
 from chronik._topics.outbox.tables import DIALECTS
 
 _URL = f"postgresql://user:password@host/database or sqlite:///path; default: {commands.VARIABLE}"
@@ -19,7 +20,11 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
     is_short = "://" in following or (following.startswith("--") and following != "--help")
     if words[:1] == ["outbox"] and is_short:
         words.insert(1, "relay")
-    return _parser().parse_args(words)
+    try:
+        return _parser().parse_args(words)
+    except SystemExit as ended:
+        is_for_monitor = words[:2] == ["outbox", "status"]
+        raise SystemExit(UNKNOWN if ended.code and is_for_monitor else ended.code) from None
 
 
 def without_reload(arguments: argparse.Namespace) -> list[str]:

@@ -375,7 +375,7 @@ class Cluster:
 
         Args:
             database: a URL or an engine of SQLAlchemy, for the committed rows. Or a blocking connection or session that `send` takes as `using`:
-                the relay then works inside its transaction, and does not commit.
+                the relay then works inside its transaction, and does not commit. In a coroutine: `await session.run_sync(kafka.relay)`.
             check: raise AssertionError if a row is set aside.
         """
         from chronik.testing.outbox import relay_all

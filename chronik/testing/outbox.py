@@ -37,8 +37,8 @@ def relay_all(given: object, check: bool, timeout_s: float) -> None:
 
 @contextmanager
 def _opened(given: Any) -> Iterator[Database]:
-    if is_a(given, "sqlalchemy.ext.asyncio", "AsyncEngine"):
-        given = given.url.render_as_string(hide_password=False)
+    if is_a(given, "sqlalchemy.ext.asyncio", "AsyncEngine", "AsyncSession", "AsyncConnection"):
+        raise TypeError("relay takes nothing asynchronous; write `await session.run_sync(kafka.relay)`, or the same with a connection")
     if isinstance(given, str) and "://" in given:
         with open_database(given) as database:
             yield database

@@ -6,11 +6,13 @@ import argparse
 import dataclasses
 import json
 import os
+from itertools import chain
 
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox import status
 from chronik._topics.outbox.database import open_database
-from chronik._topics.outbox.tables import DIALECTS
+from chronik._topics.outbox.tables import DIALECTS, printable
+from chronik._topics.outbox.using import Connection, create_missing
 
 VARIABLE = "CHRONIK_OUTBOX_URL"
 _VERDICTS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
@@ -25,14 +27,14 @@ def url_of(given: str | None) -> str:
 
 def create(arguments: argparse.Namespace) -> int:
     with open_database(url_of(arguments.url), may_create=True) as database, database.transaction():
-        for statement in database.dialect.creation():
-            database.execute(statement)
-    print("The outbox's tables exist")
+        create_missing(Connection(database.dialect, lambda statement, parameters: database.execute(statement, *chain(*parameters))))
+        others = status.other_schemas(database)
+    print("The outbox's tables exist", *status.schema_notes(others), sep="\n")
     return 0
 
 
 def print_sql(arguments: argparse.Namespace) -> int:
-    print(*(f"{statement};" for statement in DIALECTS[arguments.database].creation()), sep="\n")
+    print(*(f"{statement};" for statement in DIALECTS[arguments.database].creation().values()), sep="\n")
     return 0
 
 
@@ -50,7 +52,7 @@ def print_status(arguments: argparse.Namespace) -> int:
         return code
     print(f"{_VERDICTS[code]}: {found.waiting} waiting, {found.set_aside} set aside; {reason}")
     for line in found.lines():
-        print(line if line.isprintable() else ascii(line)[1:-1])
+        print(printable(line))
     return code
 
 

@@ -27,12 +27,13 @@ _CONNECTING = {
 """Unless the URL says otherwise. Without them, a database whose machine is lost would be noticed after hours."""
 _BEGIN = """begin isolation level read committed;
 set local idle_in_transaction_session_timeout = '5s';
+set local lock_timeout = '2s';
 set local synchronous_commit = on;
 set local enable_seqscan = off;
 set local enable_bitmapscan = off;
 set local enable_sort = off;
 set local jit = off"""
-"""A relay that is paused must lose its locks, and a plan must be on disk before it is sent.
+"""A relay that is paused must lose its locks, nobody may wait long with the lease locked, and a plan must be on disk before it is sent.
 
 The statistics of a queue are always wrong, so the planner must take the indexes. Else each round could sort the whole backlog.
 """
@@ -178,7 +179,8 @@ def _connect(url: str) -> Any:
 
 def _failure(error: Exception) -> DatabaseError:
     if is_missing_table(error):
-        return DatabaseError(f"the database: {_first_line(error)}. {CREATE_ADVICE}", is_final=True)
+        elsewhere = "; if they are in another schema, end the URL with ?options=-csearch_path%3DNAME" if hasattr(error, "sqlstate") else ""
+        return DatabaseError(f"the database: {_first_line(error)}. {CREATE_ADVICE}{elsewhere}", is_final=True)
     code = str(getattr(error, "sqlstate", None) or getattr(error, "sqlite_errorname", ""))
     is_final = code.startswith(("42", "25006", "SQLITE_NOTADB", "SQLITE_READONLY"))  # a right is missing, or it is a standby
     return DatabaseError(f"the database: {_first_line(error)}", is_final)

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 from chronik._clock import wall_time
 from chronik._topics.outbox.database import Database
+from chronik._topics.outbox.tables import printable
 
 LEASE_S = 5.0
 RENEWAL_S = 1.0
@@ -44,7 +45,7 @@ class Lease:
 
     def renew(self, problem: str | None, is_offered: bool) -> None:
         """`problem` is for the status. `is_offered`: another relay may take over at once."""
-        self._update(", problem = ?, is_offered = ?", problem, is_offered)
+        self._update(", problem = ?, is_offered = ?", problem and printable(problem), is_offered)
 
     def check(self) -> None:
         """Call it before each request that writes to the cluster. A relay that was paused thus sends at most the request that it had begun."""

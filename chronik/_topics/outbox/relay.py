@@ -9,6 +9,7 @@ import socket
 import threading
 from collections import deque
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 
@@ -61,7 +62,7 @@ class Relay:
                 if monotonic() - reported_s > REMINDER_S:
                     reported_s = monotonic()
                     log.warning("Outbox: %s. The relay keeps trying", error)
-                self._stopping.wait(STANDBY_S)
+                self._stopping.wait(2 * STANDBY_S)  # another relay gets its chance first
 
     def stop(self) -> None:
         """The rounds that have begun are finished."""
@@ -80,14 +81,20 @@ class Relay:
     def _serve(self, database: Database) -> None:
         while not self._stopping.is_set():
             lease = Lease(database, self._name)
+            store = Store(database, lease)
+            store.check_rights()
             if not self._wait_for(lease):
                 return
             log.info("Outbox: relaying to %s", self._link.name)
             try:
-                _Tenure(Store(database, lease), self._link).run(self._stopping)
+                _Tenure(store, self._link).run(self._stopping)
                 lease.release()
             except LeaseLostError:
                 log.warning("Outbox: another relay has taken over")
+            except DatabaseError as error:
+                with suppress(DatabaseError, LeaseLostError):
+                    lease.renew(str(error), is_offered=True)
+                raise
 
     def _wait_for(self, lease: Lease) -> bool:
         is_taken = lease.maybe_take()

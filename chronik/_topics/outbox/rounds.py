@@ -12,13 +12,14 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from chronik._clock import monotonic
+from chronik._clock import monotonic, wall_time
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata, check_topic
 from chronik._kafka.client.errors import DENIED, TOO_LARGE, ClientError, LeaderRefusedError, RefusedError, refusal
 from chronik._kafka.client.producing.request import EncodedBatch, produce
 from chronik._kafka.client.queues.provisioning import ensure_topic
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.produce import PartitionProduceResponse
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from chronik._topics.errors import explained
@@ -26,6 +27,7 @@ from chronik._topics.outbox.finding import find_batch
 from chronik._topics.outbox.planning import Planner
 from chronik._topics.outbox.rows import Converter, InvalidRowError
 from chronik._topics.outbox.store import Batch, Page, Plan, Row, Store
+from chronik._topics.outbox.tables import printable
 from chronik._topics.provisioning import create_topic
 from chronik._topics.schemas import Schemas
 
@@ -80,11 +82,11 @@ class TopicRelay:
         if not page.rows and page.plan is None:
             return 0
         try:
-            topic = self._metadata(client)
+            topic = self._metadata(client, page.plan is not None)
         except RefusedError as error:
             if error.code != ErrorCode.INVALID_TOPIC_EXCEPTION or page.plan is not None:
                 raise
-            self._begin_in_store(None, dict.fromkeys((row.id for row in page.rows), explained(error)), [])
+            self._begin_in_store(None, page.rows, dict.fromkeys((row.id for row in page.rows), explained(error)), [])
             return 0
         work = self._begin(client, topic, page.rows) if page.plan is None else self._resume(client, topic, page, page.plan)
         if work is None:
@@ -93,7 +95,10 @@ class TopicRelay:
         self._end(work)
         return len(work.stored)
 
-    def _metadata(self, client: Client) -> TopicMetadata:
+    def _metadata(self, client: Client, has_plan: bool) -> TopicMetadata:
+        """The maker of a plan may have known a newer topic, or more partitions, than our cache."""
+        if has_plan:
+            client.metadata([self._topic], at_controller=True)
         found = client.cache.topic(self._topic, monotonic())
         if found is None:
             created = ensure_topic(client, self._topic, create_topic)
@@ -107,7 +112,7 @@ class TopicRelay:
             self._converter = Converter(self._topic, self._schemas)
         records, refused, held = self._convert(rows)
         plan = self._planner.plan(client, topic, records) if records else None
-        self._begin_in_store(plan, refused, held)
+        self._begin_in_store(plan, rows, refused, held)
         return None if plan is None else _Round(plan, records, False, {batch.partition: batch for batch in plan.batches})
 
     def _convert(self, rows: Sequence[Row]) -> tuple[dict[int, Record], dict[int, str], list[int]]:
@@ -117,31 +122,33 @@ class TopicRelay:
         held: list[int] = []
         stopped_keys: set[bytes | None] = set()
         self._converter.forget_refusals()
+        now_ms = int(1000 * wall_time())
         for row in rows:
             if row.is_held or (row.key in stopped_keys and row.key is not None):
                 held.append(row.id)
                 continue
             try:
-                records[row.id] = self._converter.record(row)
+                records[row.id] = self._converter.record(row, now_ms)
             except InvalidRowError as error:
                 refused[row.id] = str(error)
                 stopped_keys.add(row.key)
         return records, refused, held
 
-    def _begin_in_store(self, plan: Plan | None, refused: Mapping[int, str], held: Sequence[int]) -> None:
-        self._store.begin_round(self._topic, plan, refused, held)
+    def _begin_in_store(self, plan: Plan | None, rows: Sequence[Row], refused: Mapping[int, str], held: Sequence[int]) -> None:
+        self._store.begin_round(self._topic, plan, max(row.created_s for row in rows), refused, held)
         self._log_refused(refused)
 
     def _resume(self, client: Client, topic: TopicMetadata, page: Page, plan: Plan) -> _Round:
         try:
-            records = {row.id: self._converter.record(row) for row in page.rows}
+            records = {row.id: self._converter.record(row, int(1000 * wall_time())) for row in page.rows}
         except InvalidRowError as error:
             raise ClientError(f"a row of topic {self._topic} that may have been sent is no longer valid: {error}") from None
         work = _Round(plan, records, True, {})
         is_replaced = plan.topic_id != topic.topic_id
         for batch in plan.batches:
             batch.ids = [one for one in batch.ids if one in records]
-            if not batch.ids or batch.partition >= len(topic.partitions):
+            is_gone = is_replaced and batch.partition >= len(topic.partitions)
+            if not batch.ids or is_gone:
                 continue
             if (is_replaced or abs(page.age_s) > REMEMBERED_S) and self._is_in_log(client, plan, batch):
                 work.stored += batch.ids
@@ -175,18 +182,21 @@ class TopicRelay:
                 continue
             error = refusal(result.error_code, f"topic {self._topic}", result.error_message, LeaderRefusedError)
             if result.error_code in _FAULTS_OF_ROWS | _OUTDATED:
-                self._give_up(client, work, work.unfinished[number], error, result.error_code in _FAULTS_OF_ROWS)
+                self._give_up(client, work, work.unfinished[number], error, result)
             else:
                 work.failure = error
 
-    def _give_up(self, client: Client, work: _Round, batch: Batch, error: ClientError, is_fault_of_row: bool) -> None:
-        """The broker will never accept this batch, but it may have done so earlier. Rounds of half the size find the row that it refuses."""
+    def _give_up(self, client: Client, work: _Round, batch: Batch, error: ClientError, result: PartitionProduceResponse) -> None:
+        """The broker will never accept this batch, but it may have done so earlier. Unless it names the rows, rounds of half the size find them."""
+        named = {one.batch_index: one.batch_index_error_message for one in result.record_errors if 0 <= one.batch_index < len(batch.ids)}
         if work.is_repeated and self._is_in_log(client, work.plan, batch):
             work.stored += batch.ids
-        elif not is_fault_of_row:
+        elif result.error_code in _OUTDATED:
             work.failure = error
         elif len(batch.ids) == 1:
             work.refused[batch.ids[0]] = explained(error)
+        elif named:
+            work.refused |= {batch.ids[place]: f"topic {self._topic}: {reason or error}" for place, reason in named.items()}
         else:
             work.is_narrowed = True
         del work.unfinished[batch.partition]
@@ -221,4 +231,4 @@ class TopicRelay:
         if refused:
             row_id, reason = next(iter(refused.items()))
             others = f" with {len(refused) - 1} others" if len(refused) > 1 else ""
-            log.error("Outbox: row %d is set aside%s: %s", row_id, others, reason if reason.isprintable() else ascii(reason))
+            log.error("Outbox: row %d is set aside%s: %s", row_id, others, printable(reason))

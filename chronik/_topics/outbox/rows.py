@@ -28,18 +28,14 @@ class Converter:
         self._prefixes: dict[str, bytes] = {}
         self._refusals: dict[str, str] = {}
 
-    def record(self, row: Row) -> Record:
-        """Raises InvalidRowError, and ClientError if the registry fails."""
+    def record(self, row: Row, now_ms: int) -> Record:
+        """Raises InvalidRowError, and ClientError if the registry fails. With the row's own time, retention could delete a late record at once."""
         if row.size_bytes > ROW_BYTES_MAX:
             raise InvalidRowError(f"the row has {row.size_bytes} bytes, and no topic accepts more than {ROW_BYTES_MAX}")
         value = row.value
         if row.value_schema is not None and value is not None:
             value = self._prefix(row.value_schema) + value
-        try:
-            timestamp = round(1000 * float(row.created_s))
-        except (ValueError, OverflowError):
-            raise InvalidRowError(f"the column created is {row.created_s!r}; leave it to its default") from None
-        return Record(0, timestamp, row.key, value, _headers(row.headers) if row.headers else ())
+        return Record(0, now_ms, row.key, value, _headers(row.headers) if row.headers else ())
 
     def forget_refusals(self) -> None:
         """An operator may change the subject's rules, and send the rows again."""

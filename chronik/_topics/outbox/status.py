@@ -43,6 +43,7 @@ class Status:
     problem: str | None
     topics: list[TopicStatus]
     refused: list[RefusedRow]
+    other_schemas: list[str]
 
     @property
     def waiting(self) -> int:
@@ -78,6 +79,15 @@ class Status:
             yield f"topic {one.topic}: {one.waiting} waiting{age}, {one.set_aside} set aside"
         for row in self.refused:
             yield f"row {row.id} of topic {row.topic}: {row.error}"
+        yield from schema_notes(self.other_schemas)
+
+
+def other_schemas(database: Database) -> list[str]:
+    return [name for (name,) in database.execute(database.dialect.other_schemas)]
+
+
+def schema_notes(schemas: Sequence[str]) -> list[str]:
+    return [f"note: schema {one} has another outbox; to use that one, end the URL with ?options=-csearch_path%3D{one}" for one in schemas]
 
 
 def read_status(database: Database) -> Status:
@@ -90,7 +100,7 @@ def read_status(database: Database) -> Status:
     topics = [TopicStatus(topic, waiting, max(age_s or 0.0, 0.0), aside) for topic, waiting, age_s, aside in counts]
     refused = database.execute(f"select id, topic, error from chronik_outbox where error <> ? order by id limit {SHOWN_MAX}", HELD)
     owner, problem = relays[0] if relays else (None, None)
-    return Status(owner, problem, topics, [RefusedRow(*row) for row in refused])
+    return Status(owner, problem, topics, [RefusedRow(*row) for row in refused], other_schemas(database))
 
 
 def retry(database: Database, ids: Sequence[int]) -> int:

@@ -12,7 +12,7 @@ import msgspec
 
 from chronik._topics.outbox.database import Database
 from chronik._topics.outbox.lease import Lease
-from chronik._topics.outbox.tables import KEY_PREFIX
+from chronik._topics.outbox.tables import KEY_PREFIX, printable
 
 ROUND_BYTES = 1_000_000
 """Brokers accept batches of 1 MiB by default. A larger row has a round of its own."""
@@ -22,7 +22,7 @@ HELD = "held back by a row with the same key"
 
 _SIZE = "64 + coalesce(length(key), 0) + coalesce(length(value), 0) + coalesce(length(headers), 0)"
 _IS_HELD = f"""exists (select 1 from chronik_outbox as aside where aside.error is not null and aside.topic = own.topic
-    and substr(aside.key, {KEY_PREFIX}) = substr(own.key, {KEY_PREFIX}) and aside.key = own.key)"""
+    and aside.id < own.id and substr(aside.key, {KEY_PREFIX}) = substr(own.key, {KEY_PREFIX}) and aside.key = own.key)"""
 _FIRST_TOPIC = "select min(topic) from chronik_outbox where error is null"
 _WAITING_TOPICS = f"""with recursive found (name) as (
     {_FIRST_TOPIC}
@@ -76,7 +76,17 @@ class Store:
         self._database = database
         self._dialect = dialect = database.dialect
         value = f"case when size <= {ROW_BYTES_MAX} then cast(value as {dialect.binary}) end"
+        self._is_planned = f"topic = ? and {dialect.created_s} <= (select newest from chronik_outbox_plan where topic = ?) and {dialect.ids}"
+        """An id alone can name a newer row, after somebody has emptied the table and restarted its ids."""
         self._columns = f"id, cast(key as {dialect.binary}), {value} as value, headers, value_schema, {dialect.created_s} as seconds, size"
+
+    def check_rights(self) -> None:
+        """Changes nothing, but fails on a standby, or if the user lacks a right."""
+        with self._database.transaction():
+            self._database.execute("insert into chronik_outbox_plan select * from chronik_outbox_plan where false")
+            for table, column in (("chronik_outbox", "error"), ("chronik_outbox_plan", "plan"), ("chronik_outbox_relay", "problem")):
+                self._database.execute(f"update {table} set {column} = {column} where false")
+                self._database.execute(f"delete from {table} where false")
 
     def waiting_topics(self) -> list[str]:
         if self._database.execute(_FIRST_TOPIC)[0][0] is None:
@@ -89,7 +99,7 @@ class Store:
             if not found:
                 return Page(self._oldest(topic, rows_max))
             plan = msgspec.json.decode(found[0][0], type=Plan)
-            return Page(self._planned(plan), plan, found[0][1])
+            return Page(self._planned(topic, plan), plan, found[0][1])
 
     def _oldest(self, topic: str, rows_max: int) -> list[Row]:
         """With `topic = ?`, the planner could scan the primary key, through the backlog of all other topics."""
@@ -100,24 +110,27 @@ class Store:
         ) as own where total = size or total <= {ROUND_BYTES} order by topic, id"""
         return list(map(Row._make, self._database.execute(statement, topic, topic, rows_max)))
 
-    def _planned(self, plan: Plan) -> list[Row]:
-        statement = f"select {self._columns}, false from (select *, {_SIZE} as size from chronik_outbox where {self._dialect.ids}) as own"
+    def _planned(self, topic: str, plan: Plan) -> list[Row]:
+        statement = f"select {self._columns}, false from (select *, {_SIZE} as size from chronik_outbox where {self._is_planned}) as own"
         ids = [one for batch in plan.batches for one in batch.ids]
-        return list(map(Row._make, self._database.execute(statement, _json(ids))))
+        return list(map(Row._make, self._database.execute(statement, topic, topic, _json(ids))))
 
-    def begin_round(self, topic: str, plan: Plan | None, refused: Mapping[int, str], held: Collection[int]) -> None:
-        """`refused`: the reasons by id. An operator may have ended the cause for `held` since they were read, so that is checked again."""
+    def begin_round(self, topic: str, plan: Plan | None, newest_s: float, refused: Mapping[int, str], held: Collection[int]) -> None:
+        """`newest_s`: the latest `created` of the rows. `refused`: the reasons by id.
+
+        An operator may have ended the cause for `held` since they were read, so that is checked again.
+        """
         with self.lease.transaction():
             self._set_aside(refused)
             if held:
                 self._database.execute(f"update chronik_outbox as own set error = ? where {self._dialect.ids} and {_IS_HELD}", HELD, _json(held))
             if plan is not None:
-                self._database.execute(f"insert into chronik_outbox_plan values (?, ?, {self._dialect.now_s})", topic, _json(plan))
+                self._database.execute(f"insert into chronik_outbox_plan values (?, ?, {self._dialect.now_s}, ?)", topic, _json(plan), newest_s)
 
     def end_round(self, topic: str, stored: Sequence[int], refused: Mapping[int, str], unfinished: Plan) -> None:
         with self.lease.transaction():
             self._set_aside(refused)
-            self._database.execute(f"delete from chronik_outbox where {self._dialect.ids}", _json(stored))
+            self._database.execute(f"delete from chronik_outbox where {self._is_planned}", topic, topic, _json(stored))
             if unfinished.batches:
                 self._database.execute("update chronik_outbox_plan set plan = ? where topic = ?", _json(unfinished), topic)
             else:
@@ -128,7 +141,7 @@ class Store:
         for row_id, reason in refused.items():
             by_reason.setdefault(reason, []).append(row_id)
         for reason, ids in by_reason.items():
-            self._database.execute(f"update chronik_outbox set error = ? where {self._dialect.ids}", reason, _json(ids))
+            self._database.execute(f"update chronik_outbox set error = ? where {self._dialect.ids}", printable(reason), _json(ids))
 
 
 def _json(value: object) -> str:

@@ -12,7 +12,10 @@ KEY_PREFIX = "1, 200"
 
 
 class Dialect(NamedTuple):
-    """`now_s`, `created_s`: Unix times. `ids`: a condition on `id`, whose parameter is a JSON array."""
+    """`now_s`, `created_s`: Unix times. `ids`: a condition on `id`, whose parameter is a JSON array.
+
+    Two are queries. `exists` has a row if its parameter names a table or index. `other_schemas` lists those with an outbox that is not in use.
+    """
 
     name: str
     row_id: str
@@ -22,10 +25,12 @@ class Dialect(NamedTuple):
     now_s: str
     created_s: str
     ids: str
+    exists: str
+    other_schemas: str
 
-    def creation(self) -> list[str]:
-        """The statements that create the tables. They may be repeated."""
-        return [
+    def creation(self) -> dict[str, str]:
+        """The statements that create the tables and indexes, by their names."""
+        statements = [
             f"""create table if not exists chronik_outbox (
     id {self.row_id},
     topic varchar(249) not null,
@@ -41,7 +46,8 @@ class Dialect(NamedTuple):
             """create table if not exists chronik_outbox_plan (
     topic varchar(249) primary key,
     plan text not null,
-    made double precision not null
+    made double precision not null,
+    newest double precision not null
 )""",
             """create table if not exists chronik_outbox_relay (
     id integer primary key,
@@ -52,6 +58,7 @@ class Dialect(NamedTuple):
     problem text
 )""",
         ]
+        return {statement.split()[5]: statement for statement in statements}
 
 
 POSTGRESQL = Dialect(
@@ -63,6 +70,8 @@ POSTGRESQL = Dialect(
     now_s="date_part('epoch', clock_timestamp())",
     created_s="date_part('epoch', created)",
     ids="id = any(translate(?, '[]', '{}')::bigint[])",
+    exists="select 1 where to_regclass(?) is not null",
+    other_schemas="select relnamespace::regnamespace::text from pg_class where relname = 'chronik_outbox' and not pg_table_is_visible(oid)",
 )
 _SQLITE_NOW_S = "((julianday('now') - 2440587.5) * 86400)"
 SQLITE = Dialect(
@@ -72,8 +81,10 @@ SQLITE = Dialect(
     created=f"real not null default {_SQLITE_NOW_S}",
     storage="",
     now_s=_SQLITE_NOW_S,
-    created_s="created",
+    created_s="cast(created as real)",
     ids="id in (select value from json_each(?))",
+    exists="select 1 from sqlite_master where name = ?",
+    other_schemas="select 1 where false",
 )
 DIALECTS = {one.name: one for one in (POSTGRESQL, SQLITE)}
 
@@ -86,3 +97,8 @@ def styled(statement: str, style: str) -> str:
         return statement.replace("?", "%s")
     first, *others = statement.split("?")
     return first + "".join(f"${number}{text}" for number, text in enumerate(others, 1))
+
+
+def printable(text: str) -> str:
+    """A reason can quote a user's value. Escaped, it is safe in a terminal, and in PostgreSQL, which refuses NUL."""
+    return text if text.isprintable() else ascii(text)[1:-1]

@@ -27,15 +27,24 @@ class Connection(NamedTuple):
     execute: Callable[[str, Parameters], Rows]
 
 
-def create_outbox(connection: object) -> None:
+def create_outbox(connection: Any) -> None:
     """Create the tables of the outbox unless they exist. Call it in a migration, or in the setup of tests. It does not commit.
 
     Args:
         connection: any that `send` takes as `using`, such as `schema_editor.connection` in Django, or `op.get_bind()` in Alembic.
     """
-    found = connection_of(connection)
-    for statement in found.dialect.creation():
-        found.execute(statement, ())
+    if is_a(connection, "sqlalchemy.engine.mock", "MockConnection"):  # Alembic only prints the SQL
+        for statement in _dialect(connection.dialect.name).creation().values():
+            connection.execute(sys.modules["sqlalchemy"].text(statement))
+    else:
+        create_missing(connection_of(connection))
+
+
+def create_missing(connection: Connection) -> None:
+    """Even for an index that exists, PostgreSQL would wait for all writers, and make further ones wait."""
+    for name, statement in connection.dialect.creation().items():
+        if not connection.execute(connection.dialect.exists, [(name,)]):
+            connection.execute(statement, ())
 
 
 def insert(using: object, rows: Sequence[NewRow]) -> None:

@@ -71,7 +71,9 @@ def test_a_topic_without_the_right_waits_and_stops_no_other(kafka, postgres, sho
         texts.send("open", using=connection)
     wrong = kafka.celery_url("relay").replace("secret", "wrong")
     assert "SASL_AUTHENTICATION_FAILED" in outbox(shop.url, cluster=wrong, status=1)
+    shop.execute("grant select, insert, update on chronik_outbox, chronik_outbox_plan, chronik_outbox_relay to writer")
     assert "permission denied" in outbox(shop.url.replace("postgres@", "writer@"), cluster=kafka.celery_url("relay"), status=1)
+    assert "read-only" in outbox(f"{shop.url}?options=-cdefault_transaction_read_only%3Don", cluster=kafka.celery_url("relay"), status=1)
     with relaying(kafka, tmp_path, shop.url.replace("postgres@", "relay@"), cluster=kafka.celery_url("relay")):
         kafka.wait_for(lambda: shop.count() == 6000 and shop.execute("select problem from chronik_outbox_relay")[0][0], PATIENCE_S)
         assert "TOPIC_AUTHORIZATION_FAILED" in shop.command("status", "--max-age", "1000", status=1)
@@ -118,6 +120,7 @@ def test_wrong_databases_are_named_without_their_password(kafka, postgres, tmp_p
         printed = outbox(url, cluster=kafka.celery_url(), status=1)
         assert text in printed and "hunter2" not in printed
     assert outbox("status", empty, status=3).startswith("UNKNOWN")
+    assert "5m" in outbox("status", "--max-age", "5m", status=3)
     assert "CHRONIK_OUTBOX_URL" in outbox(status=2)
 
 
@@ -152,3 +155,21 @@ def test_two_relays_behind_pgbouncer(kafka, postgres, shop, tmp_path):
         finally:
             pool.kill()
     assert values(texts) == list(map(str, range(40)))
+
+
+def test_errors_of_the_database_and_other_schemas_show_in_the_status(kafka, shop, tmp_path):
+    shop.execute("create schema other; create table other.chronik_outbox ()")
+    shop.execute("alter table chronik_outbox_plan add constraint never check (false)")
+    shop.send(texts, ["a"])
+    with relaying(kafka, tmp_path, shop.url):
+        kafka.wait_for(lambda: shop.execute("select 1 from chronik_outbox_relay where is_offered and problem like '%never%'"), PATIENCE_S)
+        shop.execute("alter table chronik_outbox_plan drop constraint never")
+        kafka.wait_for(lambda: shop.count() == 0, PATIENCE_S)
+        assert "schema other has another outbox" in shop.command("status")
+
+
+def test_retry_gives_up_behind_an_open_transaction(shop):
+    shop.execute("insert into chronik_outbox (topic, error) values ('texts', 'refused')")
+    with shop.transaction() as mending:
+        mending.execute("update chronik_outbox set value = 'mended'")
+        assert "lock timeout" in shop.command("retry", status=1)

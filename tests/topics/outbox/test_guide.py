@@ -1,5 +1,6 @@
 """The guide's commands and programs run as they are printed."""
 
+import io
 import json
 import os
 import re
@@ -80,3 +81,7 @@ def test_alembic_creates_the_tables_and_leaves_them_alone(postgres):
         chronik.create_outbox(Operations(MigrationContext.configure(connection)).get_bind())
         assert compare_metadata(MigrationContext.configure(connection), sa.MetaData())
         assert not compare_metadata(MigrationContext.configure(connection, opts={"include_name": include_name}), sa.MetaData())
+    printed = io.StringIO()
+    offline = MigrationContext.configure(dialect_name="postgresql", opts={"as_sql": True, "output_buffer": printed})
+    chronik.create_outbox(Operations(offline).get_bind())
+    assert printed.getvalue().count("create table") == 3

@@ -5,6 +5,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 import pytest
+from confluent_kafka.admin import AdminClient, NewPartitions
 
 import chronik
 from chronik._kafka.client.administration import topics
@@ -236,3 +237,56 @@ def test_a_round_reads_a_bounded_part_of_a_backlog(kafka, any_shop, stepper):
     relay = stepper(any_shop)
     assert sum(row.size_bytes for row in relay.store.read("texts", rounds.ROWS_MAX).rows) <= ROUND_BYTES
     assert [relay.round() for _ in range(5)] == [2, 2, rounds.ROWS_MAX, 1001, 0]
+
+
+def test_a_successor_with_old_metadata_finishes_the_batches_of_added_partitions(kafka, shop, stepper):
+    cache = link_to(CLUSTER).client().cache
+    shop.send(texts, ["first"], key="a")
+    kafka.relay(shop.url)
+    old = cache.topic("texts", time.monotonic())
+    admin = AdminClient(kafka.confluent_config())
+    admin.create_partitions([NewPartitions("texts", 12)])["texts"].result()
+    cache.expire()
+    shop.send(texts, LETTERS, key=str)
+    relay = stepper(shop)
+    kafka.wait_for(lambda: _dies_after_sending(relay))
+    cache.set_topics([old], time.monotonic())
+    kafka.relay(shop.url)
+    assert sorted(values(texts)) == sorted([*LETTERS, "first"])
+
+
+def _dies_after_sending(relay):
+    with suppress(ClientError):  # the new partitions may lack leaders
+        relay.die("end_round")
+        return True
+
+
+def test_a_late_row_gets_the_time_of_its_round(kafka, shop):
+    shop.send(texts, ["late"])
+    shop.execute("update chronik_outbox set created = created - interval '30 days'")
+    kafka.relay(shop.url)
+    assert values(texts, since="1h") == ["late"]
+
+
+def test_an_old_plan_does_not_take_new_rows_with_its_ids(kafka, shop, stepper):
+    shop.send(texts, ["old"], key="a")
+    stepper(shop).die("end_round")
+    shop.execute("truncate chronik_outbox restart identity")
+    shop.send(texts, ["new"], key="a")
+    kafka.relay(shop.url)
+    assert values(texts) == ["old", "new"]
+
+
+def test_many_invalid_rows_take_few_rounds(kafka, any_shop, stepper):
+    configure(kafka, "cleanup.policy", "compact")
+    any_shop.send(texts, ["no key"] * 1500)
+    any_shop.send(texts, ["valid"], key="a")
+    relay = stepper(any_shop)
+    assert sum(relay.round() for _ in range(4)) == 1 and any_shop.count("error like '%key%'") == any_shop.count() == 1500
+
+
+def test_a_row_that_is_set_aside_holds_back_only_later_ones_whatever_its_reason(kafka, shop, stepper):
+    shop.send(texts, ["before", "refused", "after"], key="a")
+    relay = stepper(shop)
+    relay.store.begin_round("texts", None, 0, {2: "it quotes \0"}, [])
+    assert relay.round() == 1 and values(texts) == ["before"] and shop.count("error is not null") == 2

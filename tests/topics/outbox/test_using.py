@@ -99,7 +99,10 @@ async def test_a_connection_of_asyncpgs_pool(kafka, shop):
             await numbers.asend(1, key=b"\xff", using=connection)
         with pytest.raises(TypeError, match=r"asyncpg\.pool\.Pool"):
             await numbers.asend(-1, using=pool)
-    kafka.relay(engine_of(shop, "asyncpg", sa_async.create_async_engine))
+    async with sa_async.AsyncSession(engine_of(shop, "asyncpg", sa_async.create_async_engine)) as session:
+        with pytest.raises(TypeError, match="run_sync"):
+            kafka.relay(session)
+        await session.run_sync(kafka.relay)
     assert values(numbers) == [1]
 
 
@@ -200,3 +203,11 @@ async def test_other_databases_and_objects_are_refused_by_name(monkeypatch):
     monkeypatch.setattr(using, "_is_django", lambda _: True)
     with pytest.raises(TypeError, match="but this database is mysql"):
         numbers.send(1, using=SimpleNamespace(vendor="mysql"))
+
+
+def test_creating_the_tables_again_does_not_wait_for_writers(shop):
+    with shop.transaction() as writer, shop.transaction() as migration:
+        numbers.send(1, using=writer)
+        migration.execute("set lock_timeout = 1")
+        chronik.create_outbox(migration)
+        assert "tables exist" in shop.command("create")
