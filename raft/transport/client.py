@@ -48,6 +48,7 @@ logger = logging.getLogger("chronik_raft")
 _PROBE_TIMEOUT_MS = 300  # limit for detecting that the process of a lost session has ended
 _PROBES_AFTER_MS = (0, 15, 45)  # an ending process may close its connections shortly before its port
 _STABLE_MS = 1000  # a shorter session does not reset the back-off
+_NOT_CONNECTED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.UNAUTHENTICATED)  # the second: the certificate lacks the host
 _ONLY_GRPCIO = (
     "replication to node %d takes more CPU time, because only grpcio can connect to it (%s); "
     'check the certificates of both nodes with `openssl verify -auth_level 2`, or set cluster.network.stream = "grpcio"'
@@ -154,6 +155,8 @@ class PeerLink:
         if self._config.login is not None:
             async with self._channel() as channel, self._in_time():
                 metadata += await ChannelLogin(channel, self._config).metadata(EXCHANGE_METHOD)
+        elif self._config.channel_pem is not None:  # OpenSSL accepts some certificates with which no call and no snapshot would pass
+            await self._check_with_grpcio()
         async with self._in_time():
             stream, answer = await self._loop_calls.open(self._address, metadata)
         try:
@@ -162,10 +165,10 @@ class PeerLink:
             stream.close()
 
     async def _check_with_grpcio(self) -> None:
-        """Raises AioRpcError if grpcio cannot connect. Anyone may call this method, and any answer will do."""
+        """Raises AioRpcError if grpcio cannot connect. Anyone may call this method, and any answer of a node will do."""
         async with self._channel() as channel, self._in_time():
             call: Any = channel.unary_unary(LOGIN_METHOD, request_serializer=None, response_deserializer=None)(b"")
-            if await call.code() is grpc.StatusCode.UNAVAILABLE:
+            if await call.code() in _NOT_CONNECTED:
                 await call
 
     async def _dial_with_grpcio(self, why: str = "") -> None:

@@ -45,8 +45,9 @@ class _Direction:
         self._loop.remove_writer(self._target)
 
     def _read(self) -> None:
+        """Reads on after a short piece, because uvloop reports a connection that was reset only once."""
         for _ in range(_PIECES_PER_TURN):
-            if self._read_piece() < _PIECE_BYTES or self._unsent:
+            if not self._read_piece() or self._unsent:
                 break
         if self._unsent:
             self._loop.remove_reader(self._source)

@@ -66,7 +66,7 @@ def _context(pem: Pem, server: bool) -> ssl.SSLContext:
     with secret_file(pem.authorities) as authorities, secret_file(pem.chain) as chain, secret_file(pem.key) as key:
         context = tls_context(server=server, ca_file=authorities if pem.authorities else None)
         context.load_cert_chain(chain, key, password=lambda: b"")  # without it, Python would ask on the terminal
-    context.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN  # as in grpcio; Python sets it from 3.13 on
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in grpcio, a trusted authority need not be a root
     return context
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import socket
+import struct
 import subprocess
 import time
 from dataclasses import replace
@@ -21,6 +22,7 @@ from raft.transport.headers import request_headers
 from raft.transport.login import ChannelLogin
 from raft.transport.loop_calls import LoopCalls, NotGreetedError
 from raft.transport.options import CALL_METHOD, EXCHANGE_METHOD, KEY_PROOF, MESSAGE_SIZE_MAX_BYTES
+from raft.transport.relay import relay
 from raft.transport.stream import Stream
 from tests.certificates import expire, make_authority, make_certificate
 from tests.conditions import until
@@ -213,7 +215,39 @@ async def test_a_certificate_that_only_grpcio_accepts_goes_on_working(make_node,
     assert caplog.text.count("because only grpcio can connect") == 2
 
 
+async def test_an_intermediate_authority_is_enough_to_trust(make_node, authority):
+    intermediate, _ = make_certificate(authority, "intermediate", "DNS:intermediate\nbasicConstraints=critical,CA:true")
+    config = with_tls(intermediate, "below")
+    one, two = await started(make_node, config, config)
+    introduce(one, two)
+    await connected(one, two)
+    assert on_loop(one, True) == on_loop(two, False) == {True}
+
+
+async def test_a_name_that_only_openssl_accepts_is_refused_as_for_calls(make_node, authority):
+    """OpenSSL looks at the common name if the certificate lists only IP addresses."""
+    one, two = await started(make_node, with_tls(authority), with_tls(authority, "localhost", hosts="IP:127.0.0.1"))
+    address = f"localhost:{two.network.port}"
+    one.network.set_peers({2: address})
+    await until(lambda: one.network.why_refused(address) or two.recorder.events, "the answer")
+    assert two.recorder.events == []
+
+
 # Slow, silent and wrong peers
+
+
+async def test_a_relay_ends_when_last_bytes_and_a_reset_arrive_together():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        caller = socket.create_connection(listener.getsockname())
+        accepted, _ = listener.accept()
+    inner, server = socket.socketpair()
+    with caller, accepted, inner, server:
+        accepted.setblocking(False)
+        inner.setblocking(False)
+        caller.sendall(b"last")
+        caller.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        caller.close()
+        await asyncio.wait_for(relay(accepted, inner), 10)
 
 
 async def test_a_peer_that_does_not_read_fills_the_queue_and_no_more(make_node):
