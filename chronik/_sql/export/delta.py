@@ -14,6 +14,7 @@ from deltalake import CommitProperties, DeltaTable, PostCommitHookProperties, Tr
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
 from chronik._sql.errors import SqlError
+from chronik._sql.export.flushing import flush_version, folder_of
 from chronik._sql.export.layout import NO_COLUMNS, check_usable
 from chronik._sql.position import Position
 
@@ -97,18 +98,20 @@ class Lake:
         numbers |= {"cluster": position.cluster, "partitions": len(position.offsets)}
         numbers.update(enumerate(position.offsets))
         transactions = [Transaction(self._name(part), number) for part, number in numbers.items()]
+        properties = CommitProperties({"chronik.position": str(position)}, max_commit_retries=0, app_transactions=transactions)
         with self._storing("write"):
             if self._table is None:
                 self._table = self._create(schema)
             before = self._table.version()
-            write_deltalake(
-                self._table,
-                pa.Table.from_batches(batches, schema),
-                mode="append",
-                schema_mode=None if schema == self.schema else "merge",
-                commit_properties=CommitProperties({"chronik.position": str(position)}, max_commit_retries=0, app_transactions=transactions),
-                post_commithook_properties=PostCommitHookProperties(cleanup_expired_logs=False),  # the commit of a merge does that
-            )
+            with _flushing(self._table):
+                write_deltalake(
+                    self._table,
+                    pa.Table.from_batches(batches, schema),
+                    mode="append",
+                    schema_mode=None if schema == self.schema else "merge",
+                    commit_properties=properties,
+                    post_commithook_properties=PostCommitHookProperties(cleanup_expired_logs=False),  # the commit of a merge does that
+                )
             self._known = self._table.metadata().id, before + 1
         self.position = position
         if schema != self.schema or self.version != before + 1:
@@ -124,6 +127,9 @@ class Lake:
             raise OvertakenError from None
         if table.version():
             raise OvertakenError
+        folder = folder_of(table.table_uri)
+        if folder is not None:
+            flush_version(folder, 0, [])
         return table
 
     def maybe_merge_files(self) -> None:
@@ -135,7 +141,9 @@ class Lake:
             if target_bytes is None:
                 return
             before = self._table.version()
-            self._table.optimize.compact(target_size=target_bytes, max_concurrent_tasks=1, commit_properties=CommitProperties(max_commit_retries=0))
+            once = CommitProperties(max_commit_retries=0)
+            with _flushing(self._table):
+                self._table.optimize.compact(target_size=target_bytes, max_concurrent_tasks=1, commit_properties=once)
         if self.version != before + 1:
             self.load()
 
@@ -160,6 +168,19 @@ class Lake:
             return DeltaTable(self.uri, storage_options=self._options).version() != self.version
         except (DeltaError, OSError):
             return False
+
+
+@contextmanager
+def _flushing(table: DeltaTable) -> Iterator[None]:
+    """Around a commit."""
+    folder = folder_of(table.table_uri)
+    if folder is None:
+        yield
+        return
+    version = table.version() + 1
+    files = set(table.file_uris())
+    yield
+    flush_version(folder, version, set(table.file_uris()) - files)
 
 
 def merge_target(sizes: Sequence[int]) -> int | None:

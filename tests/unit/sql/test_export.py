@@ -1,6 +1,7 @@
 """The rounds of an export, from a cluster in memory to a Delta table in a directory."""
 
 import json
+import os
 import random
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -14,7 +15,7 @@ from obstore.store import LocalStore
 
 from chronik._kafka.records.reader import Record
 from chronik._sql.errors import GapError, SqlError
-from chronik._sql.export import rounds
+from chronik._sql.export import delta, rounds
 from chronik._sql.export.delta import Lake, merge_target
 from chronik._sql.export.rounds import Export
 from chronik._sql.link import Link
@@ -249,6 +250,33 @@ def test_small_files_are_merged_and_the_position_outlives_the_log(scene):
     assert len(live_files(LocalStore(scene.path))) < 32
     assert not Path(scene.path, f"_delta_log/{1:020}.json").exists()
     assert scene.rows("n") == sorted(row["n"] for row in read_rows(LocalStore(scene.path))) == list(range(56))
+
+
+def test_each_file_of_a_directory_is_fsynced_when_its_round_ends(tmp_path, monkeypatch):
+    scene = Scene(tmp_path / "a b%ü")
+    scene.path = Path(scene.path).as_uri()
+    folder = tmp_path / "a b%ü" / "table"
+    flushed = set()
+    monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.add(os.fstat(descriptor).st_ino))
+    monkeypatch.setattr(delta, "MERGED_FILES_MIN", 2)
+    for number in range(9):
+        scene.export(json.dumps({"n": number}).encode())
+        assert [path for path in (folder, *folder.rglob("*")) if path.stat().st_ino not in flushed] == []
+    assert scene.lake.version > 9
+    assert (folder / "_delta_log" / "_last_checkpoint").exists()
+
+
+def test_a_version_that_a_power_failure_has_emptied_is_written_again(scene):
+    log = Path(scene.path, "_delta_log")
+    for number in range(9):
+        before = set(Path(scene.path).rglob("*"))
+        scene.export(json.dumps({"n": number}).encode())
+    for path in set(Path(scene.path).rglob("*")) - before:
+        path.write_bytes(b"")
+    for path in (*log.glob(f"{9:020}.*"), log / "_last_checkpoint"):
+        path.unlink()
+    scene.export()
+    assert sorted(scene.rows("n")) == list(range(9))
 
 
 def test_a_byte_is_merged_only_a_few_times():
