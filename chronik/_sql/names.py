@@ -21,6 +21,7 @@ _FUNCTIONS_WITH_FROM = frozenset({b"extract", b"substring", b"trim", b"overlay"}
 _TABLE_MACROS = frozenset({b"latest"})
 _WORD = re.compile(rb"\w+|.", re.DOTALL)
 _QUOTED = re.compile(rb""""([\w.-]+)"(?![".])|'([\w.-]+)'(?!')""")
+_QUOTED_PATH = re.compile(rb""""((?:[^"]|"")++)"(?!\.)|'((?:[^']|'')++)'""")
 _BARE = re.compile(rb"(?:[\w.]|-(?!-))++(?![\x80-\xff\"$]|\s*\()")
 _IDENTIFIER = re.compile(rb'"((?:[^"]|"")+)"|([\w$\x80-\xff]+)')
 _JSON_OPERATOR = re.compile(rb"(\s*\[[^][']*\])*\s*(->|::\s*json\b|is\s+(not\s+)?null\b)", re.IGNORECASE)
@@ -54,8 +55,10 @@ class _Level:
     in_from: bool = False
 
 
-def table_names(statement: bytes) -> list[Name]:
-    statement = _with_plain_spaces(statement)
+def table_names(statement: bytes, with_paths: bool = False) -> list[Name]:
+    """`with_paths`: also names in quotes that no topic can have."""
+    quoted = _QUOTED_PATH if with_paths else _QUOTED
+    plain = _with_plain_spaces(statement)
     found = []
     levels = [_Level()]
     previous = b"("
@@ -65,7 +68,7 @@ def table_names(statement: bytes) -> list[Name]:
         if start < name_end:
             continue
         level = levels[-1]
-        name = _name_at(statement, start, level.opener in _TABLE_MACROS) if expects_table and word not in _QUERIES else None
+        name = _name_at(statement, plain, start, quoted, level.opener in _TABLE_MACROS) if expects_table and word not in _QUERIES else None
         if name is not None:
             found.append(name)
             name_end = name.end
@@ -140,11 +143,13 @@ def _tokens(statement: bytes) -> Iterator[tuple[int, bytes]]:
         previous = word
 
 
-def _name_at(statement: bytes, start: int, is_argument: bool) -> Name | None:
-    quoted = _QUOTED.match(statement, start)
+def _name_at(statement: bytes, plain: bytes, start: int, in_quotes: re.Pattern[bytes], is_argument: bool) -> Name | None:
+    """`plain`: the statement with plain spaces, which end a name without quotes."""
+    quoted = in_quotes.match(statement, start)
     if quoted is not None:
-        return Name((quoted[1] or quoted[2]).decode(), start, quoted.end(), is_argument)
-    bare = _BARE.match(statement, start)
+        quote = quoted[0][:1]
+        return Name((quoted[1] or quoted[2]).replace(2 * quote, quote).decode(), start, quoted.end(), is_argument)
+    bare = _BARE.match(plain, start)
     return None if bare is None else Name(bare[0].decode(), start, bare.end(), is_argument)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import sys
@@ -16,7 +17,7 @@ from chronik._sql.kafka_source import KafkaSource
 from chronik._sql.loading.files import Files, is_text_file, paths_of
 from chronik._sql.loading.inputs import guesses_types, of_relation
 from chronik._sql.loading.load import NOTHING_STORED, RANGES_SHOWN, Load
-from chronik._sql.names import split_statements
+from chronik._sql.names import Name, split_statements, table_names
 from cli.ctl.command import Answer
 from cli.ctl.exits import CommandError
 from cli.ctl.output import counted
@@ -24,8 +25,7 @@ from cli.ctl.sql_running import command_error
 from cli.progress import progress_bar
 from cli.terminal import shown
 
-_READER_CALL = re.compile(r"\bread_\w+\s*\(\s*(\[[^\]]*\])?", re.IGNORECASE)
-_TABLE = re.compile(r"""(\b(?:from|join)\s*|,\s*)(?:'((?:[^']|'')+)'|"([^"]+)"|([\w.]+))""", re.IGNORECASE)
+_COPY = re.compile(r"copy\b", re.IGNORECASE)
 
 
 def run_into(engine: Engine, source: KafkaSource, patience_s: float, query: str, topic: str, key: Sequence[str], csv: Mapping[str, str]) -> Answer:
@@ -55,9 +55,9 @@ def run_into(engine: Engine, source: KafkaSource, patience_s: float, query: str,
     return Answer({"topic": topic, "records": load.rows, "created": load.has_created_topic}, [text if is_verbatim else f"{text}, {form}"])
 
 
-def _last_result(engine: Engine, text: str) -> duckdb.DuckDBPyRelation:
+def _last_result(engine: Engine, statements: list[str]) -> duckdb.DuckDBPyRelation:
     """Other statements than queries return a count, which is no row for a topic."""
-    *earlier, last = split_statements(text) or [""]
+    *earlier, last = statements or [""]
     for statement in earlier:
         engine.sql(statement)
     prepared = engine.prepare(last)
@@ -67,31 +67,43 @@ def _last_result(engine: Engine, text: str) -> duckdb.DuckDBPyRelation:
     return engine.connection.sql(prepared)
 
 
-def _with_checked_files(engine: Engine, files: Files, query: str) -> str:
-    """CSV and JSON files that the query names as tables become tables of that name, which DuckDB prefers to its own readers."""
-    checked: set[str] = set()
-
-    def replaced(found: re.Match[str]) -> str:
-        name = _name_of(found)
-        is_argument = any(call.start() <= found.start() < call.end() for call in _READER_CALL.finditer(query))
-        is_surely_file = found[2] is not None and "," not in found[1] and "://" not in name
-        if is_argument or not is_text_file(name) or not (is_surely_file or paths_of(name)) or name in engine.topics():
-            return found[0]
-        if name not in checked:
-            checked.add(name)
-            engine.add_table(name, files.table(name))
-        return f'{found[1]}"{name}"' if found[4] else found[0]
-
-    query = _TABLE.sub(replaced, query)
+def _with_checked_files(engine: Engine, files: Files, query: str) -> list[str]:
+    """The statements, in which views of the checked rows replace the CSV and JSON files that they name as tables."""
+    views: dict[str, str] = {}
+    statements = []
+    for statement in split_statements(query):
+        data = statement.encode()
+        names = [] if _COPY.match(statement) else table_names(data, with_paths=True)
+        for name in reversed(names):
+            if not _is_local_file(engine, name, data):
+                continue
+            if name.text not in views:
+                views[name.text] = _add_view(engine, f"file {len(views) + 1}", name.text, files)
+            data = data[: name.start] + views[name.text].encode() + data[name.end :]
+        statements.append(data.decode())
     files.check_options_were_used()
-    known = {*checked, *engine.topics()}
-    if guesses_types(_TABLE.sub(lambda found: "" if _name_of(found) in known else found[0], query)):
+    rest = ";".join(statements)
+    for known in filter(is_text_file, [*views, *engine.topics()]):
+        rest = re.sub(rf"(?<=['\"]){re.escape(known)}(?=['\"])", "", rest)
+    if guesses_types(rest):
         _note("DuckDB guesses the types of this file, and may change long numbers and dates; for a local file, write from 'FILE'")
-    return query
+    return statements
 
 
-def _name_of(table: re.Match[str]) -> str:
-    return table[2].replace("''", "'") if table[2] else table[3] or table[4]
+def _is_local_file(engine: Engine, name: Name, statement: bytes) -> bool:
+    if name.is_argument or not is_text_file(name.text) or name.text in engine.topics():
+        return False
+    is_surely_file = statement[name.start] == ord("'") and "://" not in name.text
+    return is_surely_file or bool(paths_of(name.text))
+
+
+def _add_view(engine: Engine, schema: str, path: str, files: Files) -> str:
+    """Returns its full name. It has a schema of its own, so that it can be called as DuckDB calls the file: orders for shop/orders.csv."""
+    stem = os.path.basename(path).lstrip(".").split(".")[0].replace('"', '""')
+    view = f'"memory"."{schema}"."{stem}"'
+    engine.add_table(f"rows of {schema}", files.table(path))
+    engine.connection.execute(f'create schema "{schema}"; create view {view} as from "rows of {schema}"')
+    return view
 
 
 def _with_list(error: WriteError) -> CommandError:

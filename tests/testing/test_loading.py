@@ -128,6 +128,27 @@ def test_a_file_can_be_part_of_a_query_and_is_checked_there(node):
     assert "DuckDB guesses" in ctl(node, "from read_csv('a.csv')", "--into", "guessed").stderr
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select sales.id, 'sales.csv' as file from 'sales.csv'",
+        "-- from 'old.csv'\nselect sales.id, 'sales.csv' as file from /* new */ sales.csv where sales.id > ''",
+        "create table t as select s.id from \"sales.csv\" s; select \"it's\".* from t join 'ü/it''s.2026.csv' using (id)",
+        "select id, max(file) as file from (pivot 'ü/*.csv' on id in ('007') using count(*) group by id, file) group by id",
+    ],
+)
+def test_a_checked_file_has_the_alias_that_duckdb_gives_it(node, query):
+    Path("ü").mkdir()
+    Path("sales.csv").write_text("id\n007\n")
+    Path("ü/it's.2026.csv").write_text("id,file\n007,sales.csv\n")
+    topic = f"alias-{len(query)}"
+    done = ctl(node, "--into", topic, "--", query)
+    assert done.returncode == 0, done.stderr
+    assert "keep all characters of 007" in done.stderr
+    assert "DuckDB guesses" not in done.stderr
+    assert [one.value for one in node.records(topic)] == [b'{"id":"007","file":"sales.csv"}']
+
+
 def test_a_late_bad_row_or_a_hidden_misfit_stores_nothing(node):
     node.create_topic("untouched")
     with pytest.raises(chronik.SqlError, match="row 100001, column a"):
