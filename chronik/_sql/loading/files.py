@@ -11,8 +11,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import count
+from pathlib import PurePath
 from tempfile import TemporaryDirectory
 from typing import Self
+from urllib.parse import unquote
 
 import pyarrow as pa
 import pyarrow.dataset as ds
@@ -34,6 +36,12 @@ def is_text_file(name: str) -> bool:
 def paths_of(pattern: str) -> list[str]:
     path = os.path.expanduser(pattern)
     return [path] if os.path.isfile(path) else sorted(filter(os.path.isfile, glob.glob(path, recursive=True)))
+
+
+def _folder_columns(paths: list[str]) -> list[str]:
+    """Partitioned data has some of its columns only in the names of its folders, as in year=2026/part-0.parquet."""
+    folders = (folder for path in paths for folder in PurePath(path).parent.parts)
+    return list(dict.fromkeys(unquote(folder.partition("=")[0]) for folder in folders if "=" in folder))
 
 
 @contextmanager
@@ -69,7 +77,9 @@ class Files:
             raise SqlError("query", f"{pattern} must end in .csv, .tsv, .txt, .json, .jsonl, .ndjson or .parquet")
         paths = self._paths(pattern)
         schema = pa.unify_schemas([ds.dataset(path).schema for path in paths], promote_options="default")
-        return ds.dataset(paths, schema).scanner(batch_readahead=1, fragment_readahead=1).to_reader()
+        in_folders = pa.schema({name: pa.string() for name in _folder_columns(paths) if name not in schema.names})
+        dataset = ds.dataset(paths, pa.unify_schemas([schema, in_folders]), partitioning=ds.HivePartitioning(in_folders))
+        return dataset.scanner(batch_readahead=1, fragment_readahead=1).to_reader()
 
     def table(self, pattern: str) -> pa.Table:
         """Of CSV or JSON files."""
@@ -78,7 +88,11 @@ class Files:
 
     def _rows(self, pattern: str) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
         paths = self._paths(pattern)
-        return self._csv(paths) if _CSV.search(pattern) else json_batches(paths, self._note, self._progress)
+        schema, batches = self._csv(paths) if _CSV.search(pattern) else json_batches(paths, self._note, self._progress)
+        for name in _folder_columns(paths):
+            if name not in schema.names:
+                self._note(f"{pattern} is in folders {name}=…, but the rows get no column {name}; load each folder with a query that adds it")
+        return schema, batches
 
     def check_options_were_used(self) -> None:
         if self._has_unused_options:

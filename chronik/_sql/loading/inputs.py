@@ -32,10 +32,15 @@ def batches_of(data: Any, files: Files, warn: Callable[[str], None]) -> pa.Recor
         return of_relation(data)
     pandas = sys.modules.get("pandas")
     if pandas is not None and isinstance(data, pandas.DataFrame):
-        return _of_pandas(data).to_reader()
+        from chronik._sql.loading.frames import table_of  # it needs pandas
+
+        return table_of(data).to_reader()
     polars = sys.modules.get("polars")
-    if polars is not None and isinstance(data, polars.LazyFrame):
-        data = data.collect()
+    if polars is not None and isinstance(data, polars.LazyFrame | polars.DataFrame):
+        data = data.lazy().collect()
+        for name, kind in data.schema.items():
+            if kind == polars.Object:  # Arrow would get their addresses in memory
+                raise SqlError("query", f"column {name} has Python objects; convert it, for example with map_elements(str, polars.String)")
     if hasattr(data, "__arrow_c_stream__"):
         return data if isinstance(data, pa.RecordBatchReader) else pa.RecordBatchReader.from_stream(data)
     raise TypeError(f"the data is a {type(data).__name__}, but must be a DataFrame, an Arrow table or reader, a DuckDB relation, or a file's path")
@@ -43,19 +48,6 @@ def batches_of(data: Any, files: Files, warn: Callable[[str], None]) -> pa.Recor
 
 def guesses_types(query: str) -> bool:
     return _GUESSING.search(query) is not None and _NAMES_TYPES.search(query) is None
-
-
-def _of_pandas(frame: Any) -> pa.Table:
-    """An index with a name is data, as after `groupby`."""
-    named = [name for name in frame.index.names if name is not None and name not in frame.columns]
-    frame = frame.reset_index(named) if named else frame
-    arrays = []
-    for name, column in frame.items():
-        try:
-            arrays.append(pa.array(column, from_pandas=True))
-        except (pa.ArrowException, OverflowError) as error:
-            raise SqlError("query", f"column {name} has no single type ({error}); convert it, for example with astype('string')") from None
-    return pa.table(arrays, names=list(map(str, frame.columns)))
 
 
 def of_relation(relation: duckdb.DuckDBPyRelation) -> pa.RecordBatchReader:

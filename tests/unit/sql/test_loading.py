@@ -8,10 +8,14 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from io import BytesIO
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import duckdb
 import fastavro
 import msgspec
+import numpy
+import pandas
+import polars
 import pyarrow as pa
 import pytest
 
@@ -22,7 +26,8 @@ from chronik._sql.errors import SqlError
 from chronik._sql.loading import csv_rows
 from chronik._sql.loading.encoding import Encoder
 from chronik._sql.loading.files import Files
-from chronik._sql.loading.inputs import of_relation
+from chronik._sql.loading.frames import table_of
+from chronik._sql.loading.inputs import batches_of, of_relation
 from chronik._sql.loading.json_text import json_texts
 from chronik._sql.loading.packing import BYTES, PARTS, encode_headers, pack, partitions_of
 from chronik._sql.loading.subjects import find_subject
@@ -395,3 +400,83 @@ def test_a_wrong_json_file_names_its_line(loaded, content, text):
 
 def test_names_that_sql_cannot_tell_apart_stay(loaded):
     assert loaded(json.dumps({"id": 1, "ID": 2}), "a.json") == [{"id": 1, "ID": 2}]
+
+
+NOON = datetime(2026, 1, 1, 12)
+NESTINGS = [lambda one: one, lambda one: [one, None], lambda one: {"x": [{"y": one}]}, lambda one: numpy.array([one], object)]
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        [NOON.date(), NOON],
+        [NOON, NOON.replace(tzinfo=UTC)],
+        [NOON.replace(tzinfo=UTC), NOON],
+        [NOON, 5],
+        [pandas.Timestamp("2026-01-01 00:00:00.000000001")],
+        [pandas.Timedelta(1)],
+        [time(12, tzinfo=UTC)],
+        ["text", b"bytes"],
+        [1.5, True],
+    ],
+)
+def test_python_objects_in_a_frame_are_not_changed_to_fit(values):
+    for nested in NESTINGS:
+        with pytest.raises(SqlError, match=r"column a has .*astype"):
+            table_of(pandas.DataFrame({"a": pandas.Series([None, *map(nested, values)], dtype=object)}))
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        [NOON.date(), pandas.NaT],
+        [NOON, pandas.Timestamp(NOON), numpy.nan],
+        [NOON.replace(tzinfo=UTC), datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))],
+        [Decimal("1.5"), 2],
+        [1.5, 2, pandas.NA],
+        [True, numpy.nan],
+        ["text", pandas.NaT],
+        [time(12)],
+        [timedelta(1)],
+        [numpy.ones(2), numpy.nan],
+    ],
+)
+def test_python_objects_that_keep_their_values_are_taken(values):
+    for nested in NESTINGS[:3]:
+        column = pandas.Series([None, *map(nested, values)], dtype=object)
+        assert table_of(pandas.DataFrame({"a": column}))["a"].chunk(0) == pa.array(column, from_pandas=True)
+
+
+def test_only_an_index_that_says_nothing_is_left_out():
+    frame = pandas.DataFrame({"k": ["b", "a"], "n": [2, 1]})
+    assert table_of(frame.sort_values("n")).column_names == ["k", "n"]
+    assert table_of(frame.set_index("k", drop=False)).column_names == ["k", "n"]
+    assert table_of(frame.set_axis(pandas.date_range(NOON, periods=2)))["index"].to_pylist() == [NOON, NOON + timedelta(1)]
+    assert table_of(pandas.concat({"x": frame})).to_pylist()[0] == {"level_0": "x", "k": "b", "n": 2}
+    with pytest.raises(SqlError, match="two columns have the name k"):
+        values_of(table_of(frame.groupby("k").agg({"k": "count"})))
+
+
+@pytest.mark.filterwarnings("ignore::polars.exceptions.PolarsInefficientMapWarning")
+def test_python_objects_of_polars_are_refused():
+    frame = polars.DataFrame({"a": polars.Series([UUID(int=1)], dtype=polars.Object)})
+    for data in (frame, frame.lazy()):
+        with pytest.raises(SqlError, match="column a has Python objects"):
+            batches_of(data, None, print)
+    converted = frame.select(polars.col("a").map_elements(str, polars.String))
+    assert batches_of(converted, None, print).read_all().to_pylist() == [{"a": str(UUID(int=1))}]
+
+
+def test_columns_in_the_names_of_folders_are_kept_or_reported(tmp_path):
+    rows = [{"n": 1, "zip": "01067"}, {"n": 2, "zip": "a/b c"}, {"n": 3, "zip": None}]
+    pandas.DataFrame(rows).to_parquet(tmp_path / "pandas", partition_cols=["zip"])
+    polars.DataFrame(rows).write_parquet(tmp_path / "polars", partition_by="n")
+    (tmp_path / "zip=1").mkdir()
+    (tmp_path / "zip=1" / "a.csv").write_text("n\n1\n")
+    notes = []
+    with Files({}, notes.append) as files:
+        for maker in ("pandas", "polars"):
+            assert files.reader(f"{tmp_path}/{maker}/**/*.parquet").read_all().sort_by("n").to_pylist() == rows
+        assert files.reader(f"{tmp_path}/*/*.csv").read_all().to_pylist() == [{"n": 1}]
+    assert len(notes) == 1
+    assert "the rows get no column zip" in notes[0]
