@@ -93,7 +93,11 @@ class User:
                 return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
             return False
 
-        self.wait("the end of all processes", lambda: not any(map(is_running, processes)))
+        try:
+            self.wait("the end of all processes", lambda: not any(map(is_running, processes)))
+        except AssertionError as error:
+            error.add_note(f"Still running: {[one.as_dict(['pid', 'name', 'cmdline']) for one in processes if is_running(one)]}")
+            raise
 
 
 @pytest.fixture
