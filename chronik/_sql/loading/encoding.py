@@ -36,6 +36,9 @@ class Encoder:
         for name in names:
             if names.count(name) > 1:
                 raise SqlError("query", f"two columns have the name {name}; rename one, or leave it out")
+        for name in self._key:
+            if types.is_floating(schema.field(name).type) and key_subject is None:  # as pandas makes of integers with a gap
+                raise SqlError("query", f"the key {name} has floats, so 1 would be the key 1.0; cast it to integers or text, as with astype('Int64')")
         if "_value" in self._fields and len(self._fields) > 1:
             raise SqlError("query", "_value is the whole value, so there can be no columns for its fields; rename it, or leave those out")
         if not self._fields and "_tombstone" not in names:

@@ -44,6 +44,15 @@ def _folder_columns(paths: list[str]) -> list[str]:
     return list(dict.fromkeys(unquote(folder.partition("=")[0]) for folder in folders if "=" in folder))
 
 
+def _parquet_schema(path: str) -> pa.Schema:
+    """pandas stores an index of consecutive numbers only as a note of its own."""
+    schema = ds.dataset(path).schema
+    for index in (schema.pandas_metadata or {}).get("index_columns", ()):
+        if isinstance(index, dict) and index.get("name") not in (None, *schema.names):
+            raise SqlError("query", f"{path} has {index['name']} only as an index of pandas; pass pandas.read_parquet(…) instead of the path")
+    return schema
+
+
 @contextmanager
 def _reading(pattern: str) -> Iterator[None]:
     try:
@@ -76,7 +85,7 @@ class Files:
         if not pattern.lower().endswith(".parquet"):
             raise SqlError("query", f"{pattern} must end in .csv, .tsv, .txt, .json, .jsonl, .ndjson or .parquet")
         paths = self._paths(pattern)
-        schema = pa.unify_schemas([ds.dataset(path).schema for path in paths], promote_options="default")
+        schema = pa.unify_schemas(list(map(_parquet_schema, paths)), promote_options="default")
         in_folders = pa.schema({name: pa.string() for name in _folder_columns(paths) if name not in schema.names})
         dataset = ds.dataset(paths, pa.unify_schemas([schema, in_folders]), partitioning=ds.HivePartitioning(in_folders))
         return dataset.scanner(batch_readahead=1, fragment_readahead=1).to_reader()

@@ -41,6 +41,8 @@ def batches_of(data: Any, files: Files, warn: Callable[[str], None]) -> pa.Recor
         for name, kind in data.schema.items():
             if kind == polars.Object:  # Arrow would get their addresses in memory
                 raise SqlError("query", f"column {name} has Python objects; convert it, for example with map_elements(str, polars.String)")
+    if hasattr(data, "to_frame"):
+        raise TypeError(f"the data is a {type(data).__name__}, which has no columns; pass its to_frame()")
     if hasattr(data, "__arrow_c_stream__"):
         return data if isinstance(data, pa.RecordBatchReader) else pa.RecordBatchReader.from_stream(data)
     raise TypeError(f"the data is a {type(data).__name__}, but must be a DataFrame, an Arrow table or reader, a DuckDB relation, or a file's path")

@@ -480,3 +480,15 @@ def test_columns_in_the_names_of_folders_are_kept_or_reported(tmp_path):
         assert files.reader(f"{tmp_path}/*/*.csv").read_all().to_pylist() == [{"n": 1}]
     assert len(notes) == 1
     assert "the rows get no column zip" in notes[0]
+
+
+def test_what_pandas_would_hide_is_refused(tmp_path):
+    frame = pandas.DataFrame({"n": [5, None]}, index=pandas.RangeIndex(10, 12, name="id"))
+    frame.to_parquet(tmp_path / "a.parquet")
+    with Files({}, print) as files, pytest.raises(SqlError, match="has id only as an index of pandas"):
+        files.reader(f"{tmp_path}/a.parquet")
+    with pytest.raises(SqlError, match="the key n has floats"):
+        Encoder(table_of(frame).schema, ["n"], None, None)
+    for series in (frame["n"], polars.Series([1])):
+        with pytest.raises(TypeError, match="to_frame"):
+            batches_of(series, None, print)
