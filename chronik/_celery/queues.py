@@ -7,6 +7,7 @@ from functools import cached_property, partial
 from typing import Any, Protocol
 from uuid import uuid4
 
+import kombu
 from amqp.exceptions import ChannelError, NotFound, RecoverableConnectionError
 from kombu.transport.base import to_rabbitmq_queue_arguments
 
@@ -34,6 +35,7 @@ class Owner(Protocol):
 
     queues: dict[str, Declared]
     kinds: dict[str, str]
+    client: Any
 
     @property
     def link(self) -> Link: ...
@@ -190,7 +192,8 @@ class QueueMethods:
         self._forget(queue)
 
     def _forget(self, queue: str) -> None:
-        """Remove the queue from this process."""
+        """Remove the queue from this process. kombu must forget a durable one, too, or it would not declare it before the next command."""
+        self.transport.client.declared_entities.discard(hash(kombu.Queue(queue)))
         self.transport.queues.pop(queue, None)
         self.link.inboxes.delete(self.link.settings, queue)
 

@@ -10,6 +10,7 @@ from celery import chain, chord
 from celery.exceptions import MaxRetriesExceededError, NotRegistered, Reject
 from kombu.exceptions import ContentDisallowed, DecodeError, OperationalError
 
+from chronik._celery.channel import Channel
 from chronik._kafka.client.administration import groups
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.integration.shop.workers import PATIENCE_S, Shop
@@ -255,3 +256,19 @@ def test_rpc_results_over_tls_with_the_acls_of_the_guide(kafka, tmp_path):
         assert [one.get(PATIENCE_S) for one in results] == list(range(1, 51))
         assert shop.stop("one") == 0
         assert "AUTHORIZATION" not in shop.log("one")
+
+
+def test_a_reply_that_comes_before_its_consumer_is_kept_in_a_durable_queue(kafka, tmp_path, monkeypatch):
+    publish = Channel.basic_publish
+
+    def publish_and_stall(*arguments, **options):
+        publish(*arguments, **options)
+        time.sleep(0.5)
+
+    with Shop(kafka, tmp_path, **DURABLE) as shop:
+        shop.start("one", "solo")
+        shop.wait_until_ready("one")
+        monkeypatch.setattr(Channel, "basic_publish", publish_and_stall)
+        monkeypatch.setattr("kombu.pidbox.oid_from", lambda _: "same")  # the queue's name comes from an address in memory, which often repeats
+        inspect = shop.app.control.inspect(["one@shop"], timeout=PATIENCE_S)
+        assert [inspect.ping() for _ in range(3)] == [{"one@shop": {"ok": "pong"}}] * 3
