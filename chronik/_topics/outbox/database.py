@@ -65,6 +65,9 @@ class Database:
             except self._errors as error:
                 raise _failure(error) from None
 
+    def has_rows(self, query: str) -> bool:
+        return bool(self.execute(query))
+
     @contextmanager
     def transaction(self) -> Iterator[None]:
         with self._lock:
@@ -139,6 +142,15 @@ class _Postgres(Database):
         self._errors = (psycopg.Error,)
         self._driver = _connect(url)
         self._cursor = self._driver.cursor()
+        self._succeeded = psycopg.pq.ExecStatus.TUPLES_OK
+
+    def has_rows(self, query: str) -> bool:
+        """libpq's own call is much cheaper than a cursor, and an idle relay does little else. After a failure, the cursor raises the reason."""
+        with self._lock, suppress(*self._errors):
+            result = self._driver.pgconn.exec_(query.encode())
+            if result.status == self._succeeded:
+                return bool(result.ntuples)
+        return super().has_rows(query)
 
     def _execute(self, statement: str, parameters: tuple[object, ...]) -> Rows:
         self._cursor.execute(styled(statement, "format"), parameters or None, binary=bool(parameters))

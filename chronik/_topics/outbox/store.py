@@ -89,7 +89,7 @@ class Store:
                 self._database.execute(f"delete from {table} where false")
 
     def waiting_topics(self) -> list[str]:
-        if self._database.execute(_FIRST_TOPIC)[0][0] is None:
+        if not self._database.has_rows(f"select 1 where ({_FIRST_TOPIC}) is not null"):
             return []  # an idle relay spares the database the planning of the longer query
         return [name for (name,) in self._database.execute(_WAITING_TOPICS)]
 
