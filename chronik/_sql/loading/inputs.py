@@ -1,4 +1,4 @@
-"""What `write_topic` takes as rows: DataFrames, Arrow's objects, relations and files."""
+"""Makes Arrow batches of the inputs of `write_topic`: DataFrames, Arrow's objects, relations and files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an operator sees of the outbox, and the two things that an operator does with rows that are set aside."""
+"""Reads the status of the outbox for an operator, and retries or discards rows that are set aside."""
 
 from __future__ import annotations
 
