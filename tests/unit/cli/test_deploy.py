@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import runpy
 import shutil
 import subprocess
 import sys
@@ -108,7 +107,7 @@ class TestCompose:
         (build,) = [one["build"] for one in SERVICES.values() if "build" in one]
         assert (SERVICES[service]["image"], SERVICES[service]["pull_policy"]) == (SERVICES["node1"]["image"], "never")
         assert (ROOT / build["context"] / build["dockerfile"]).is_file()
-        assert re.search(r"^HEALTHCHECK .*/health.py", DOCKERFILE, re.MULTILINE) and "CHRONIK_ADMIN_PORT" in environment(service)
+        assert re.search(r"^HEALTHCHECK .*/health\b", DOCKERFILE, re.MULTILINE) and "CHRONIK_ADMIN_PORT" in environment(service)
 
     def test_docker_accepts_the_compose_file(self) -> None:
         if shutil.which("docker") is None or subprocess.run(["docker", "compose", "version"], capture_output=True, check=False).returncode:
@@ -175,14 +174,21 @@ class TestImage:
             ("sleep\0infinity", "CHRONIK_NODE_ID", True),
             ("sleep\0infinity", "KAFKA_CFG_LISTENERS", True),
             ("python\0chronik-server", "A", True),
+            ("python\0-m\0chronik\0", "A", True),
+            ("python\0-m\0chronik_app\0", "A", False),
         ],
     )
     def test_only_a_container_for_tools_is_healthy_without_a_node(self, command: str, variable: str, expected: bool, tmp_path: Path) -> None:
         (tmp_path / "1").mkdir()
         (tmp_path / "1/cmdline").write_text(command)
-        assert runpy.run_path(str(IMAGE / "health.py"))["is_for_a_node"]({variable: "x"}, tmp_path) is expected
+        (tmp_path / "2").mkdir()
+        (tmp_path / "curl").write_text("#!/bin/sh\nexit 7\n")  # no node answers
+        (tmp_path / "curl").chmod(0o755)
+        done = subprocess.run([IMAGE / "health", tmp_path], env={variable: "x", "PATH": str(tmp_path)}, capture_output=True, check=False)
+        assert (done.returncode, bool(done.stderr)) == (int(expected), expected)
 
     @pytest.mark.slow
+    @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
     @pytest.mark.parametrize(("status", "code"), [(200, 0), (503, 1)])
     def test_the_health_check_uses_no_proxy(self, status: int, code: int) -> None:
         asked = []
@@ -196,7 +202,7 @@ class TestImage:
         with HTTPServer(("127.0.0.1", 0), Handler) as server:
             threading.Thread(target=server.handle_request, daemon=True).start()
             variables = {"CHRONIK_ADMIN_PORT": str(server.server_port), "http_proxy": f"http://127.0.0.1:{server.server_port}"}
-            done = subprocess.run([sys.executable, IMAGE / "health.py"], env=variables, capture_output=True, check=False)
+            done = subprocess.run([IMAGE / "health"], env=variables, capture_output=True, check=False)
         assert (done.returncode, asked) == (code, ["/health/ready?exclude=disk_full"])
 
 
