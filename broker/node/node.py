@@ -51,6 +51,7 @@ from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
+from broker.partition.api import Partitions
 from broker.replicas.commit_marks import CommitMarks, MarkFile, apply_marks
 from broker.replicas.housekeeping import Housekeeping
 from broker.replicas.loads import Loads
@@ -75,7 +76,7 @@ class AdminServer(Protocol):
 ServeAdmin = Callable[[NodeView, Operations, Movement, Diagnostics, AdminConfig], Awaitable[AdminServer]]
 RESTART = -1
 """Result of `run_node`: the node has stopped, and its process must start it again."""
-OnListen = Callable[[Dispatcher, KafkaListener, WalStore], None]
+OnListen = Callable[[Dispatcher, KafkaListener, WalStore, Partitions], None]
 
 
 class ClientSide:
@@ -201,7 +202,7 @@ class Node:
         ports = self._clients.ports
         self.view.access.attach(self._clients.services, base.config, lambda: bool(ports.closed))
         if self._on_listen is not None:
-            self._on_listen(self._clients.dispatcher, self._clients.listener, base.store)
+            self._on_listen(self._clients.dispatcher, self._clients.listener, base.store, member.replicas)
         await self._clients.ports.start()
         await joining.wait_for_votes(member)
         progress.stage, progress.reasons = "ready", ()

@@ -123,6 +123,12 @@ class Partition(Protocol):
     def advance_log_start(self, offset: int, done: Callable[[ErrorCode, int], None]) -> None:
         """Delete the records below `offset` (-1: below the high watermark). Calls done(error, log start offset) when this is committed."""
 
+    def remember_refusal(self) -> None:
+        """Note that a batch was refused and will be retried. For a few seconds, later batches of its producer cannot overtake it.
+
+        An unknown producer may otherwise begin with any sequence, and librdkafka would then report the refused batch as delivered.
+        """
+
     def append_transactional(self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None]) -> None:
         """Like `append`, after the transaction coordinator has confirmed that the partition belongs to the transaction (KIP-890). `add` adds it."""
 

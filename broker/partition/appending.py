@@ -174,7 +174,8 @@ class Appender:
     ) -> None:
         """See `broker.partition.api.Partition.append`.
 
-        `verification`: the coordinator's answer about the producer's transaction. `prepared`: the records have passed the Preparer, in `waited_ms`.
+        `verification`: the coordinator's answer about the producer's transaction. `prepared`: the records have passed the Preparer.
+        `waited_ms`: the time that both have taken.
         """
         result = self._refusal(len(records), acks)
         if result is None:
@@ -190,9 +191,10 @@ class Appender:
             except KafkaError as error:
                 result = self._definite_error(error)
         else:
-            self._remember_refusal()
+            self.remember_refusal()
         if result is _UNPREPARED:
-            self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification, self._context.clock.now_ms()))
+            arrived_ms = self._context.clock.now_ms() - waited_ms
+            self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification, arrived_ms))
         elif result is not None:
             done(result)
 
@@ -209,14 +211,15 @@ class Appender:
             self.append(records, acks, done, verification, prepared=True, waited_ms=self._context.clock.now_ms() - arrived_ms)
             return
         if refusal.error in (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS):
-            self._remember_refusal()
+            self.remember_refusal()
         done(refusal)
 
     def _definite_error(self, error: KafkaError) -> AppendResult:
         # Without a valid lease the producers' state may be old and the error wrong, but producers would treat it as final.
         return AppendResult(error.code, message=error.message) if self.group.lease_valid() else NOT_LEADER
 
-    def _remember_refusal(self) -> None:
+    def remember_refusal(self) -> None:
+        """See `Partition.remember_refusal`."""
         self._refused_ms = self._context.clock.now_ms()
 
     def _batches_may_be_missing(self, waited_ms: int) -> bool:
@@ -389,7 +392,7 @@ class Appender:
             raise KafkaError(ErrorCode.RECORD_LIST_TOO_LARGE, f"{size_bytes} bytes for one partition; the limit is {limit}, send smaller requests")
         error = self._context.large_batch_error(size_bytes)
         if error is not None:
-            self._remember_refusal()
+            self.remember_refusal()
             raise error
 
     def _push(self, pending: _Pending) -> None:
@@ -459,7 +462,7 @@ class Appender:
         while self._flush_bounds and self._flush_bounds[-1] > end_offset:
             self._flush_bounds.pop()
         self._producers.rebuild_overlay(self._unapplied())
-        self._remember_refusal()
+        self.remember_refusal()
         for waiting in dropped:
             waiting.done(NOT_LEADER)
 
@@ -605,7 +608,7 @@ class Appender:
         self._isr.invalidate()
         log = self.group.log
         if log.first_index > 1 or len(log.term_runs()) > 1:
-            self._remember_refusal()  # the previous leader may have refused batches at the end of its term
+            self.remember_refusal()  # the previous leader may have refused batches at the end of its term
         self.appended_ms = self._context.wall_time_ms()  # the previous leader may have appended until now
         self.leading = True
 

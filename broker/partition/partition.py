@@ -512,6 +512,9 @@ class Partition:
             return
         self._appender.append(records, acks, done)
 
+    def remember_refusal(self) -> None:
+        self._appender.remember_refusal()
+
     def append_transactional(self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None]) -> None:
         """Like `append`, for a request with a transactional id. The coordinator is asked first if the transaction is not open on this partition yet
         (KIP-890).
@@ -522,13 +525,17 @@ class Partition:
         if size < HEADER_BYTES or not records[ATTRIBUTES_POSITION + 1] & TRANSACTIONAL_BIT or not (self._appender.leading and self._group.serving):
             self._appender.append(records, acks, done)
             return
+        arrived_ms = self._context.clock.now_ms()
 
         def then(error: ErrorCode, message: str, verification: Verification | None) -> None:
             self._context.pending_bytes_changed(-size)
-            if error:
-                done(AppendResult(produce_error(error, add), message=message))
-            else:
-                self._appender.append(records, acks, done, verification)
+            if not error:
+                self._appender.append(records, acks, done, verification, waited_ms=self._context.clock.now_ms() - arrived_ms)
+                return
+            refusal = AppendResult(produce_error(error, add), message=message)
+            if refusal.error == ErrorCode.NOT_ENOUGH_REPLICAS:
+                self.remember_refusal()
+            done(refusal)
 
         self._context.pending_bytes_changed(size)  # records that wait for the coordinator count as pending
         self._gate.enter(transactional_id, producer_of(records), add, then)

@@ -16,6 +16,7 @@ from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.network.request import Handler, Request
 from broker.node.apis import SERVED_APIS
+from broker.partition.api import Partitions
 from chronik._kafka.protocol._generated.metadata import MetadataResponse
 from chronik._kafka.protocol._generated.produce import ProduceRequest
 from chronik._kafka.protocol.message import Message
@@ -61,7 +62,8 @@ class Fault(NamedTuple):
 class RequestFaults:
     """Applies faults to the routes of one node."""
 
-    def __init__(self, dispatcher: Dispatcher, listener: KafkaListener) -> None:
+    def __init__(self, dispatcher: Dispatcher, listener: KafkaListener, partitions: Partitions) -> None:
+        self._partitions = partitions
         self._listener = listener
         self._dispatcher = dispatcher
 
@@ -86,6 +88,8 @@ class RequestFaults:
         if request.client_id == GATEWAY_CLIENT:
             faults = [fault for fault in faults if not fault.spares_gateway]
         hits = [fault for fault in faults if fault.hit()]
+        if hits and request.route.key == ProduceRequest.api_key:
+            self._keep_order(request)
         handle = ordinary
         if any(fault.lose_answer for fault in hits):
             handle = partial(self._lose_answer, ordinary)
@@ -94,6 +98,14 @@ class RequestFaults:
             handle = partial(self._fail_topics, ordinary, error) if request.route.key == METADATA else partial(fail_request, error)
         delay_ms = sum(fault.delay_ms for fault in hits)
         return _later(delay_ms, handle, request) if delay_ms else handle(request)
+
+    def _keep_order(self, request: Request) -> None:
+        """Prevent later batches of an idempotent producer from overtaking those of `request`, as after a real refusal."""
+        for topic in ProduceRequest.decode(request.buffer, request.position, request.api_version)[0].topic_data:
+            for data in topic.partition_data:
+                found = self._partitions.get(topic.name, data.index) or self._partitions.get_by_id(topic.topic_id, data.index)
+                if found is not None:
+                    found.remember_refusal()
 
     async def _lose_answer(self, ordinary: Handler, request: Request) -> None:
         await self._handle_copy(ordinary, request)

@@ -21,6 +21,7 @@ from broker.config import NodeConfig
 from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.node.node import Node, run_node
+from broker.partition.api import Partitions
 from cli import logs
 from cli.config import load
 from cli.exits import Exit
@@ -41,10 +42,10 @@ class Commands:
         self._faults: RequestFaults | None = None
         self._store: WalStore | None = None
 
-    def listening(self, dispatcher: Dispatcher, listener: KafkaListener, store: WalStore) -> None:
+    def listening(self, dispatcher: Dispatcher, listener: KafkaListener, store: WalStore, partitions: Partitions) -> None:
         """Apply the first faults before the node accepts requests."""
         self._store = store
-        self._faults = RequestFaults(dispatcher, listener)
+        self._faults = RequestFaults(dispatcher, listener, partitions)
         self._faults.apply(self._first)
 
     def ready(self) -> None:

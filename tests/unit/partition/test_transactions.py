@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from broker.partition.api import AppendResult, ReadResult
+from broker.partition.appending import GAP_GRACE_MS
 from broker.partition.state import decode_state
 from broker.partition.transactions import AbortedIndex
 from broker.partition.verification import TransactionQuestion
@@ -217,6 +218,24 @@ def test_producer_errors_after_a_refused_verification(leader: Verified, said: Er
     leader.instant = said
     assert leader.send(transactional(0), add)[0].error is told
     assert leader.partition.log_end_offset == 0
+
+
+@pytest.mark.parametrize("waited_ms", [0, 2 * GAP_GRACE_MS])
+@pytest.mark.parametrize("first", [0, 1], ids=["new producer", "known producer"])
+def test_batch_does_not_overtake_one_that_could_not_be_verified(leader: Verified, first: int, waited_ms: int) -> None:
+    """librdkafka would report the refused batch as delivered, and commit the transaction without it."""
+    if first:
+        leader.write(transactional(0))
+        leader.mark(True)
+    leader.instant = ErrorCode.NOT_COORDINATOR
+    assert leader.send(transactional(first))[0].error is ErrorCode.NOT_ENOUGH_REPLICAS
+    leader.instant = None
+    in_flight = leader.send(transactional(first + 1))
+    leader.clock.now += waited_ms
+    leader.questions.pop()[1](ErrorCode.NONE, "")
+    leader.settle()
+    assert in_flight[0].error is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert [leader.write(transactional(first + number)).base_offset for number in (0, 1)] == [2 * first, 2 * first + 1]
 
 
 def test_marker_invalidates_an_earlier_verification(leader: Verified) -> None:
