@@ -1,7 +1,7 @@
 """Repeatedly kills or pauses the leader of a partition under load, and measures the time without acknowledged writes.
 
 An idempotent producer (acks=all) writes every 5 ms. At the end the partition is read from offset 0: every acknowledged value must exist once, in
-order.
+order, at the reported offset.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import signal
 import time
 from functools import partial
 
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from benchmarks.client.job import Job
@@ -39,9 +39,11 @@ class _Writer:
         self._producer = Producer({**SETTINGS, "bootstrap.servers": job.bootstrap})
         self.sent = 0
         self.acknowledged: list[tuple[int, float]] = []
+        self.offsets: dict[int, int | None] = {}  # by value; after a retry, librdkafka may know none
 
-    def _delivered(self, value: int, error: object, _message: object) -> None:
+    def _delivered(self, value: int, error: object, message: Message) -> None:
         if error is None:
+            self.offsets[value] = message.offset()
             self.acknowledged.append((value, time.perf_counter()))
 
     @property
@@ -124,10 +126,11 @@ def run(job: Job) -> None:
     lost = len(set(acknowledged) - set(values))
     repeated = len(values) - len(set(values))
     disordered = sum(later < earlier for earlier, later in itertools.pairwise(values))
+    misplaced = sum(writer.offsets.get(value) not in (offset, None) for offset, value in enumerate(values))
     job.end(
         gap_median_s=sorted(gaps)[len(gaps) // 2],
         gap_max_s=max(gaps),
         rounds=len(gaps),
         records=len(acknowledged),
-        failed=lost + repeated + disordered,
+        failed=lost + repeated + disordered + misplaced,
     )

@@ -38,7 +38,9 @@ def check_compacted(updates: list[Update], final: list[tuple[int, bytes, bytes |
         number = order.get((key, value), -1)
         if number < 0:
             found.append(f"altered: {key!r}={value!r} at offset {offset} was never sent")
-        elif number <= last_number and (key, value) not in seen:
+        elif updates[number].offset not in (offset, -1):
+            found.append(f"offset-changed: {key!r}={value!r} was acknowledged at offset {updates[number].offset} and is at {offset}")
+        if 0 <= number <= last_number and (key, value) not in seen:
             found.append(f"reordered: {key!r}={value!r} at offset {offset} was sent before its predecessor")
         if (key, value) in seen:
             found.append(f"duplicate: {key!r}={value!r} at offsets {seen[key, value]} and {offset}")

@@ -36,6 +36,7 @@ from tests.chaos.small_logs import PARTITIONS, Load, read_partition
 from tests.integration.nodes import leader_of_metadata, submit
 from tests.integration.support import ADMIN, QUIET
 from tests.processes import NodeProcess, ProcessCluster, free_ports, wait_until
+from tests.reports import Reports
 from tests.wire import Wire
 from wal.entry import META_TOPIC
 from wal.filesystem import RealFileSystem
@@ -92,8 +93,7 @@ class Ledger:
     """Acknowledged records by topic and partition, as (offset, value). A recreated topic starts empty."""
 
     def __init__(self, bootstrap: str) -> None:
-        self.acknowledged: dict[str, dict[int, list[tuple[int, bytes]]]] = {}
-        self.refused: list[str] = []
+        self.acknowledged: dict[str, Reports] = {}
         self._number = 0
         self._bootstrap = bootstrap
         self._producer = self._connect()
@@ -108,18 +108,11 @@ class Ledger:
 
     def produce(self, topic: str) -> None:
         """Write some records to each partition. All must be acknowledged, because a majority of its replicas runs again soon."""
-        places = self.acknowledged.setdefault(topic, {partition: [] for partition in range(PARTITIONS)})
-
-        def delivered(error: KafkaError | None, message: Any) -> None:
-            if error is None:
-                places[message.partition()].append((message.offset(), message.value()))
-            else:
-                self.refused.append(f"{topic}-{message.partition()}: a record was not acknowledged: {error}")
-
+        reports = self.acknowledged.setdefault(topic, Reports())
         for _ in range(RECORDS):
             self._number += 1
-            for partition in places:
-                self._producer.produce(topic, b"%s:%d" % (topic.encode(), self._number), partition=partition, on_delivery=delivered)
+            for partition in range(PARTITIONS):
+                self._producer.produce(topic, b"%s:%d" % (topic.encode(), self._number), partition=partition, on_delivery=reports)
         self._producer.flush(60)
 
     def fill_journals(self) -> None:
@@ -130,7 +123,7 @@ class Ledger:
         self._producer.flush(60)
 
     def count(self) -> int:
-        return sum(len(values) for places in self.acknowledged.values() for values in places.values())
+        return sum(len(reports.delivered) for reports in self.acknowledged.values())
 
 
 class Rounds:
@@ -295,13 +288,11 @@ class Rounds:
             raise AssertionError(f"{error}\n{self.state}\n{self.cluster.log_tails(60)}") from None
 
     def check_records(self) -> list[str]:
-        lost = []
-        for topic, places in self.ledger.acknowledged.items():
-            for partition, wanted in places.items():
-                found = {(offset, value) for offset, _, value in read_partition(self.cluster.bootstrap, topic, partition)}
-                if missing := set(wanted) - found:
-                    lost.append(f"{topic}-{partition}: {len(missing)} of {len(wanted)} acknowledged records are gone, the first is {min(missing)!r}")
-        return lost
+        found = []
+        for topic, reports in self.ledger.acknowledged.items():
+            read = {partition: read_partition(self.cluster.bootstrap, topic, partition) for partition in range(PARTITIONS)}
+            found += reports.problems((partition, offset, value) for partition, records in read.items() for offset, _, value in records)
+        return found
 
     def check_files(self) -> list[str]:
         def found() -> list[str]:
@@ -338,7 +329,7 @@ class Rounds:
         self.kinds[kind]()
         self.wait_settled()
         self.load.wait_written(time.monotonic())
-        problems = self.check_records() + self.ledger.refused + self.load.problems + self.cluster.surprises()
+        problems = self.check_records() + self.load.problems + self.cluster.surprises()
         print(f"round {number}: {kind}, {self.ledger.count()} records kept, {time.monotonic() - started:.1f} s", flush=True)
         return problems
 

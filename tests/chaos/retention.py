@@ -25,6 +25,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from tests.chaos.run import CLIENT, TOPIC, read_final
 from tests.integration.support import disk_bytes
 from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.reports import wrong_reports
 
 MIB = 1 << 20
 RECORD_BYTES = 16 << 10
@@ -40,12 +41,12 @@ GROWTH_BYTES = 32 * MIB
 
 @dataclass
 class Load:
-    """Sends numbered records at a steady rate. `acknowledged`: by partition, offset -> number."""
+    """Sends numbered records at a steady rate. `acknowledged`: by partition, number -> offset, if it was reported."""
 
     bootstrap: str
     partitions: int
     bytes_per_second: int
-    acknowledged: list[dict[int, int]] = field(default_factory=list)
+    acknowledged: list[dict[int, int | None]] = field(default_factory=list)
     stop: threading.Event = field(default_factory=threading.Event)
     errors: list[str] = field(default_factory=list)
 
@@ -72,7 +73,7 @@ class Load:
         if error is not None:
             self.errors.append(str(error))
         else:
-            self.acknowledged[message.partition()][message.offset()] = number  # type: ignore[attr-defined]
+            self.acknowledged[message.partition()][number] = message.offset()  # type: ignore[attr-defined]
 
 
 def memory_bytes(node: NodeProcess) -> int:
@@ -120,13 +121,13 @@ def wrong_records(load: Load) -> list[str]:
     for partition, records in read_final(load.bootstrap, load.partitions).items():
         offsets = [offset for offset, _ in records]
         expected = load.acknowledged[partition]
-        last = max(expected)
+        last = max(offset or 0 for offset in expected.values())
         print(f"partition {partition}: {len(expected)} records acknowledged, {len(records)} left, {offsets[0]} to {offsets[-1]}")
         if offsets != list(range(offsets[0], offsets[0] + len(offsets))) or offsets[-1] < last:
             found.append(f"partition {partition}: gaps, or the end is missing: {offsets[0]} to {offsets[-1]}, {len(offsets)} records")
-        wrong = [offset for offset, value in records if offset in expected and int.from_bytes(value[:8], "big") != expected[offset]]
-        if wrong:
-            found.append(f"partition {partition}: other records than those acknowledged, at {wrong[:5]}")
+        first = int.from_bytes(records[0][1][:8], "big")
+        kept = [(partition, offset, b"%d" % number) for number, offset in expected.items() if number >= first or (offset or -1) >= offsets[0]]
+        found += wrong_reports(kept, [(partition, offset, b"%d" % int.from_bytes(value[:8], "big")) for offset, value in records])
     return found
 
 

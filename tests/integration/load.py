@@ -1,6 +1,6 @@
 """Three unmodified clients at work while something happens to the cluster: an idempotent producer, a consumer group, transactions.
 
-At the end `problems()` compares what they were told with what is in the log: nothing lost, nothing twice, no failed send.
+At the end `problems()` compares what they were told with what is in the log: nothing lost, nothing twice, no failed send, no wrong report.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer
 
 from tests.integration.support import make_topic
 from tests.processes import ProcessCluster, wait_until
+from tests.reports import Reports, Stored, wrong_reports
 
 CLIENT = {"log_level": 0}
 """Otherwise the defaults, which applications use."""
@@ -38,6 +39,8 @@ class Load:
         self.read: list[bytes] = []
         self.committed: list[bytes] = []
         self.failures: list[str] = []
+        self._reports = Reports()
+        self._committed_reports: list[tuple[int, int | None, bytes]] = []
         self.repeats_commits = False
         """Set it while the group's offsets may have no majority of replicas. The client gives a commit up after three attempts."""
 
@@ -80,6 +83,7 @@ class Load:
             if error is not None:
                 self.failures.append(f"a record was not accepted: {error}")
             else:
+                self._reports(error, message)
                 self.acknowledged.append((time.monotonic(), message.value()))
 
         while not self._stop.is_set():
@@ -121,12 +125,15 @@ class Load:
         while not self._stop.is_set():
             number += 1
             values = [b"%d-%d" % (number, part) for part in range(PER_TRANSACTION)]
+            reports = Reports()
             producer.begin_transaction()
             for value in values:
-                producer.produce("booked", value, key=value)
+                producer.produce("booked", value, key=value, on_delivery=reports)
             if number % 3:
                 producer.commit_transaction(60)
                 self.committed += values
+                self.failures += reports.failed
+                self._committed_reports += reports.delivered
             else:
                 producer.flush(60)
                 producer.abort_transaction(60)
@@ -139,20 +146,21 @@ class Load:
     def problems(self, restored: ProcessCluster | None = None) -> list[str]:
         """Call it after the end, while the cluster still runs, or with a cluster that was restored from its backup."""
         self._cluster = restored or self._cluster
-        found = list(self.failures)
+        sent, booked = self._log("sent"), self._log("booked")
+        found = self.failures + self._reports.problems(sent) + wrong_reports(self._committed_reports, booked)
         acknowledged = [value for _, value in self.acknowledged]
         for what, seen, wanted in (
             ("acknowledged to the producer", acknowledged, self.sent),
-            ("in the log", self._log("sent", len(self.sent)), self.sent),
+            ("in the log", [value for *_, value in sent], self.sent),
             ("read by the group", self.read, self.sent),
-            ("committed by transactions", self._log("booked", len(self.committed)), self.committed),
+            ("committed by transactions", [value for *_, value in booked], self.committed),
         ):
             lost, surplus = Counter(wanted) - Counter(seen), Counter(seen) - Counter(wanted)
             found += [f"{what}: {len(lost)} of {len(wanted)} are missing, such as {next(iter(lost))[:20]!r}"] if lost else []
             found += [f"{what}: {len(surplus)} are there twice or wrongly, such as {next(iter(surplus))[:20]!r}"] if surplus else []
         return found
 
-    def _log(self, topic: str, count: int) -> list[bytes]:
+    def _log(self, topic: str) -> list[Stored]:
         """All committed records of a topic."""
         consumer = Consumer(
             {
@@ -166,12 +174,12 @@ class Load:
             }
         )
         consumer.subscribe([topic])
-        ended, found, end = set[int](), list[bytes](), time.monotonic() + 60
+        ended, found, end = set[int](), list[Stored](), time.monotonic() + 60
         while len(ended) < self._partitions and time.monotonic() < end:
             for message in consumer.consume(5000, 0.5):
                 error = message.error()
                 if error is None:
-                    found.append(message.value())
+                    found.append((message.partition(), message.offset(), message.value()))
                 elif error.code() == KafkaError._PARTITION_EOF:
                     ended.add(message.partition())
         consumer.close()

@@ -22,6 +22,7 @@ import chronik
 from benchmarks.ports import free_base
 from tests.integration.support import ADMIN, QUIET
 from tests.processes import wait_until
+from tests.reports import Reports
 
 WORKERS = 3
 PORTS = [0, 1, 2, 3, *range(100, 103 + 3 * WORKERS)]
@@ -102,36 +103,32 @@ class Load:
         bootstrap = f"127.0.0.1:{machine.kafka}"
         admin = AdminClient({"bootstrap.servers": bootstrap, **ADMIN})
         admin.create_topics([NewTopic(topic, 1, 3)])[topic].result(30)
+        self._machine = machine
         self._topic = topic
         self._producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, "linger.ms": 0, "retry.backoff.ms": 20, **QUIET})
         self._ending = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self.sent = self.acknowledged = 0
-        self.errors: list[object] = []
+        self.sent = 0
+        self._reports = Reports()
         self._thread.start()
 
     def _run(self) -> None:
         while not self._ending.is_set():
-            self._producer.produce(self._topic, b"%d" % self.sent, on_delivery=self._delivered)
+            self._producer.produce(self._topic, b"%d" % self.sent, on_delivery=self._reports)
             self.sent += 1
             self._producer.poll(0.005)
         self._producer.flush(60)
 
-    def _delivered(self, error: object, _message: object) -> None:
-        if error is None:
-            self.acknowledged += 1
-        else:
-            self.errors.append(error)
-
     def progress(self) -> None:
         """Wait until a record that is sent from now on is acknowledged."""
         wanted = self.sent + 1
-        wait_until("an acknowledgement", lambda: self.acknowledged > wanted)
+        wait_until("an acknowledgement", lambda: len(self._reports.delivered) > wanted)
 
     def stop(self) -> int:
         self._ending.set()
         self._thread.join(90)
-        assert self.errors == [] and self.acknowledged == self.sent
+        log = [(0, offset, b"%d" % number) for offset, number in enumerate(read_all(self._machine, self._topic, self.sent))]
+        assert self._reports.problems(log) == [] and len(self._reports.delivered) == self.sent
         return self.sent
 
 

@@ -17,6 +17,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from chronik._kafka.protocol._generated import alter_partition_reassignments as moves
 from chronik._kafka.protocol._generated.elect_leaders import ElectLeadersRequest, ElectLeadersResponse
 from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.reports import Reports
 from tests.wire import Wire
 from wal.checkpoints.checkpoint import load_checkpoint
 from wal.filesystem import RealFileSystem
@@ -238,31 +239,28 @@ class BackgroundProducer:
     """A producer that writes to two partitions of a topic until it is stopped, and remembers what was acknowledged. Use as a context manager."""
 
     def __init__(self, cluster: ProcessCluster, topic: str) -> None:
-        self.acked: list[tuple[int, bytes]] = []
-        self.failed: list[str] = []
+        self.reports = Reports()
         self._topic = topic
         self._stop = threading.Event()
         self._producer = Producer({"bootstrap.servers": cluster.bootstrap, "acks": "all", "enable.idempotence": True, "log_level": 0})
         self._thread = threading.Thread(target=self._run)
 
-    def _delivered(self, error: Any, message: Any) -> None:
-        if error is None:
-            self.acked.append((message.partition(), message.value()))
-        else:
-            self.failed.append(str(error))
+    @property
+    def acked(self) -> list[tuple[int, bytes]]:
+        return [(partition, value) for partition, _, value in self.reports.delivered]
 
     def _run(self) -> None:
         number = 0
         while not self._stop.is_set():
             if len(self._producer) < 5_000:
-                self._producer.produce(self._topic, b"%d" % number, partition=number % 2, on_delivery=self._delivered)
+                self._producer.produce(self._topic, b"%d" % number, partition=number % 2, on_delivery=self.reports)
                 number += 1
             self._producer.poll(0.001)
         self._producer.flush(60)
 
     def wait_for_more(self, count: int) -> None:
-        wanted = len(self.acked) + count
-        wait_until(f"{count} more records", lambda: len(self.acked) >= wanted)
+        wanted = len(self.reports.delivered) + count
+        wait_until(f"{count} more records", lambda: len(self.reports.delivered) >= wanted)
 
     def __enter__(self) -> BackgroundProducer:
         self._thread.start()

@@ -240,12 +240,12 @@ def test_a_partition_moves_to_other_nodes_under_load(cluster: ProcessCluster, ad
         assert moving[Place(topic, 0)] == {"replicas": [2, 3, 4, 1], "adding_replicas": [4], "removing_replicas": [1]}
         wait_until("the end of the move", lambda: not kafka_admin.list_partition_reassignments())
         load.wait_for_more(500)
-    assert load.failed == []
     partitions = {one["partition_index"]: one for one in kafka_admin.describe_topics([topic])[0]["partitions"]}
     assert [partitions[index]["replica_nodes"] for index in (0, 1)] == [[2, 3, 4], [4, 3, 2]]
     assert all(set(one["isr_nodes"]) == {2, 3, 4} for one in partitions.values())
     acked = load.acked + [(0, value) for value in before]
     found = read_all(cluster, topic, 2, len(acked))
+    assert load.reports.problems(found) == []
     assert sorted((partition, value) for partition, _, value in found) == sorted(acked)  # no record lost or duplicated
     files = cluster.nodes[1].directory / "data" / "wal" / topic
     wait_until("the deletion of the old replicas' files", lambda: not any(files.glob("wal_*")))
@@ -269,9 +269,9 @@ def test_a_move_continues_when_nodes_are_killed(cluster: ProcessCluster, admin: 
         cluster.nodes[1].start()
         cluster.wait_ready()
         load.wait_for_more(300)
-    assert load.failed == []
     acked = load.acked + [(0, b"x" * 1000)] * 5000
     found = read_all(cluster, topic, 2, len(acked))
+    assert load.reports.problems(found) == []
     assert sorted((partition, value) for partition, _, value in found) == sorted(acked)
     files = cluster.nodes[1].directory / "data" / "wal" / topic
     wait_until("the deletion of the old replicas' files", lambda: not any(files.glob("wal_*")))

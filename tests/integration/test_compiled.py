@@ -52,13 +52,14 @@ def test_what_is_produced_is_consumed(cluster: ProcessCluster, compression: str)
 def test_nothing_acknowledged_is_lost_when_a_leader_is_killed(cluster: ProcessCluster) -> None:
     topic = make_topic(cluster, "compiled-killed")
     producer = producer_of(cluster)
-    produce(producer, topic, values("before"))
+    offsets = produce(producer, topic, values("before"))
     leader = cluster.nodes[cluster.wait_leader(topic)]
     leader.kill()
-    produce(producer, topic, values("after"), seconds=30)
+    offsets += produce(producer, topic, values("after"), seconds=30)
     leader.start()
     leader.wait_ready()
     assert consume(cluster, topic, 2 * RECORDS) == values("before") + values("after")
+    assert all(reported in (stored, None) for stored, reported in enumerate(offsets))  # see `tests.reports`
 
 
 def test_compiled_and_interpreted_nodes_are_one_cluster(cluster: ProcessCluster) -> None:

@@ -90,11 +90,11 @@ def test_a_new_replica_of_a_large_partition(cluster: ProcessCluster) -> None:
         set_rate(cluster, 1 << 40)
         wait_until("the end of the move", lambda: not admin.list_partition_reassignments(), 600)
     admin.close()
-    assert load.failed == []
     acked = [found for partition, found in load.acked if partition == 0]
     written = SIZE_MIB // 16 * 256
     records = consume(cluster, TOPIC, written + len(acked), seconds=300)
     assert records[:written] == [value] * written and sorted(records[written:]) == sorted(acked)
+    check_reports(cluster, load, written, records[written:])
 
 
 @pytest.mark.long
@@ -126,10 +126,19 @@ def test_a_copy_continues_after_kills_of_both_sides(cluster: ProcessCluster) -> 
             load.wait_for_more(100)
         cluster.wait_leader(TOPIC, 0, 4, 600)
     print(f"{size // MIB} MiB moved in {time.monotonic() - start:.0f} s, {len(load.acked)} records acknowledged meanwhile")
-    assert load.failed == []
+    written = size // len(value)
+    acked = [found for partition, found in load.acked if partition == 0]
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "reader", "fetch.queue.backoff.ms": 5, **QUIET})
     consumer.assign([TopicPartition(TOPIC, 0, 0)])
-    for offset, expected in enumerate([value] * (size // len(value)) + [found for partition, found in load.acked if partition == 0]):
+    for offset, expected in enumerate([value] * written + acked):
         message = consumer.poll(60)
         assert message is not None and message.offset() == offset and message.value() == expected
     consumer.close()
+    check_reports(cluster, load, written, acked)
+
+
+def check_reports(cluster: ProcessCluster, load: BackgroundProducer, start: int, moved: list[bytes]) -> None:
+    """`moved`: the records of partition 0 from the offset `start` on."""
+    others = consume(cluster, TOPIC, len(load.acked) - len(moved), partition=1)
+    log = [(0, *one) for one in enumerate(moved, start)] + [(1, *one) for one in enumerate(others)]
+    assert load.reports.problems(log) == []

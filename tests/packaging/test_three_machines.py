@@ -12,6 +12,7 @@ from confluent_kafka import Consumer, KafkaError, Producer
 from benchmarks.ports import free_ports
 from tests.packaging.machine import START, Machine
 from tests.processes import wait_until
+from tests.reports import Reports
 
 pytestmark = [
     pytest.mark.timeout(900),
@@ -79,12 +80,12 @@ def test_every_partition_works_and_survives_a_killed_node(cluster):
     assert [one["level"] for one in findings if one["check"] in ("names", "ports", "advertised")].count("problem") == 0, findings
     assert any("3 of 3 advertised" in one["text"] for one in findings), findings
 
-    producer, results = Producer({"bootstrap.servers": servers[1], "enable.idempotence": True}), []
+    producer, reports = Producer({"bootstrap.servers": servers[1], "enable.idempotence": True}), Reports()
 
     def send(numbers):
         for number in numbers:
             for partition in PARTITIONS:
-                producer.produce(TOPIC, b"%d" % number, partition=partition, on_delivery=lambda error, _: results.append(error))
+                producer.produce(TOPIC, b"%d" % number, partition=partition, on_delivery=reports)
 
     send(range(100))
     assert producer.flush(WAIT_S) == 0
@@ -96,8 +97,9 @@ def test_every_partition_works_and_survives_a_killed_node(cluster):
     send(range(100, 200))
     machines[victim].kill()
     send(range(200, 300))
-    assert producer.flush(WAIT_S) == 0 and results == [None] * 900
+    assert producer.flush(WAIT_S) == 0 and len(reports.delivered) == 900
     assert read_all(servers[victim % 3 + 1], "after") == {partition: list(range(300)) for partition in PARTITIONS}
+    assert reports.problems((partition, number, b"%d" % number) for partition in PARTITIONS for number in range(300)) == []
 
     machines[victim].start()
     machines[victim].wait_ready()

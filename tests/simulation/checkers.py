@@ -100,6 +100,22 @@ class WholeTransactions(Checker):
                 self.fail(f"{name} was committed and is lost")
 
 
+class AcknowledgedOffsets(Checker):
+    """A record of a transaction is at the offset that its producer was told."""
+
+    def __init__(self) -> None:
+        self._told: dict[bytes, tuple[Place, int]] = {}
+
+    def acknowledge(self, place: Place, base_offset: int, values: Iterable[bytes]) -> None:
+        self._told.update({value: (place, offset) for offset, value in enumerate(values, base_offset)})
+
+    def check(self, seen: Iterable[Seen]) -> None:
+        for one in seen:
+            told = self._told.get(pack(one.name, one.part, one.payload))
+            if told != (one.place, one.offset):
+                self.fail(f"{one} was acknowledged at {told}")
+
+
 class MoneyKept(Checker):
     """The sum of all accounts never changes: every visible transfer withdraws as much as it deposits."""
 

@@ -17,6 +17,7 @@ from chronik._kafka.records.batch import CONTROL_BIT, LOG_OVERHEAD_BYTES, TRANSA
 from chronik._kafka.records.control import markers_of
 from chronik._kafka.records.reader import read_batches
 from tests.simulation.checkers import (
+    AcknowledgedOffsets,
     ExactlyOnce,
     Fencing,
     GroupOffsets,
@@ -75,6 +76,7 @@ class Coordinating:
         self.histories = {self.groups[place]: History(f"{place[0]}-{place[1]}") for place in self.inputs}
         self.client_loss = CLIENT_LOSS
         self.read_committed, self.whole, self.money = ReadCommitted(), WholeTransactions(), MoneyKept()
+        self.offsets = AcknowledgedOffsets()
         self.stable, self.fencing, self.exactly_once = StableOffsets(), Fencing(), ExactlyOnce()
         self.owners, self.generations, self.group_offsets = OneOwner(), NoOldGeneration(), GroupOffsets()
         self.image = self._image()
@@ -200,6 +202,7 @@ class Coordinating:
         for place in self.accounts:
             seen += self._read_committed(place)
         self.whole.check(self.read_committed.transactions, seen)
+        self.offsets.check(seen)
         outputs: dict[Place, Counter[int]] = {place: Counter() for place in self.inputs}
         amounts: list[int] = []
         for one in seen:

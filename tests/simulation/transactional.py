@@ -149,6 +149,7 @@ class Producer:
                 if not result.error:
                     accepted(f"batch on {place}")
                     self.sequences[place] = sequence + len(values)
+                    self.workload.offsets.acknowledge(place, result.base_offset, values)
                 return result.error
             yield Rest(RETRY_US)
         cluster.counts["batch_given_up"] += 1

@@ -176,10 +176,11 @@ class Feed(threading.Thread):
     def _delivered(self, error: KafkaError | None, message: Any) -> None:
         if error is not None:
             self.problems.append(f"feed: {error}")
-        elif message.value() != self.value(message.partition(), message.offset()):
-            self.problems.append(f"feed: {message.value()!r} was given offset {message.offset()}")
-        else:
-            self.acked[message.partition()] = max(self.acked[message.partition()], message.offset() + 1)
+            return
+        partition, offset = map(int, message.value().split(b":"))
+        if message.partition() != partition or message.offset() not in (offset, None):  # see `tests.reports`
+            self.problems.append(f"feed: {message.value()!r} was reported in partition {message.partition()} at offset {message.offset()}")
+        self.acked[partition] = max(self.acked[partition], offset + 1)
 
     def run(self) -> None:
         producer = Producer({"bootstrap.servers": self._scene.bootstrap, "enable.idempotence": True, "linger.ms": 5, **QUIET})
