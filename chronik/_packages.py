@@ -66,6 +66,9 @@ def choose(wanted: str, home: Path) -> Path:
 
 def how_to_compile(home: Path) -> str:
     """Return the instruction that gives compiled modules to the package `chronik` in `home`, or "" if it is installed with them."""
+    is_in_image = os.environ.get("CHRONIK_IN_IMAGE") or "KUBERNETES_SERVICE_HOST" in os.environ  # `chronik._base` must not be imported yet
+    if is_in_image and not (home / PLACE / LIBRARY).is_file():
+        return f"build the image with a C compiler and {VARIABLE}=1"
     if not (home / PLACE).is_dir():
         return f"run `make compiled` in {home.parent}"
     if (home / PLACE / LIBRARY).is_file():

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 
+from chronik._base.place import how_to_install
+
 if find_spec("celery") is None:
-    raise ModuleNotFoundError("chronik.celery needs Celery; install it with: pip install 'celery>=5.5'", name="celery")
+    _advice = how_to_install("celery", machine="install it with: pip install 'celery>=5.5'")
+    raise ModuleNotFoundError(f"chronik.celery needs Celery; {_advice}", name="celery")
 
 from kombu.transport import TRANSPORT_ALIASES
 

@@ -8,10 +8,13 @@ from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 
+from chronik._base.place import how_to_install
+
 try:
     from taskiq import AckableMessage, AsyncBroker, BrokerMessage
 except ModuleNotFoundError as error:
-    raise ModuleNotFoundError("chronik.taskiq needs Taskiq; install it with `pip install taskiq`", name=error.name) from error
+    _advice = how_to_install("taskiq", machine="install it with `pip install taskiq`")
+    raise ModuleNotFoundError(f"chronik.taskiq needs Taskiq; {_advice}", name=error.name) from error
 
 from chronik._topics.handlers import declared
 from chronik._topics.running import Running, working

@@ -20,8 +20,9 @@ from pathlib import Path
 
 from broker.io.machine import text_of
 from chronik._base.address import ip_of
+from chronik._base.place import IMAGE_VARIABLE, POD_VARIABLE
 
-VARIABLE = "CHRONIK_IN_IMAGE"
+VARIABLE = IMAGE_VARIABLE
 PUBLISHED_HOST = "localhost"
 
 _VIRTUAL_DRIVERS = ("veth", "tun")
@@ -71,7 +72,7 @@ def find_container(env: Mapping[str, str], root: Path) -> Container | None:
     if not env.get(VARIABLE):
         return None
     name = socket.gethostname()
-    if "KUBERNETES_SERVICE_HOST" in env:  # other machines reach a pod at its own address
+    if POD_VARIABLE in env:  # other machines reach a pod at its own address
         return Container(f"kubectl -n {env.get('POD_NAMESPACE', 'NAMESPACE')} exec -it {name} --")
     engine = "podman" if (root / "run/.containerenv").exists() else "docker"
     is_id = re.fullmatch(r"[0-9a-f]{12}", name)  # the engines' default for the host name

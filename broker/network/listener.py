@@ -22,6 +22,7 @@ from broker.network.stats import NetworkStats
 from broker.network.tls import Certificates, Greeting, Handshakes
 from broker.network.turns import Turns
 from chronik._base.address import AddressError, canonical_host, host_of, is_wildcard, join_address
+from chronik._base.place import advice_for
 from raft.api import Clock
 from wal.entry import Buffer
 from wal.troubles import Trouble
@@ -207,7 +208,8 @@ class KafkaListener:
         if len(self._connections) >= self.max_connections:
             reason = f"max.connections ({self.max_connections}) is reached"
         elif descriptor >= self.limits.descriptors:
-            reason = f"{descriptor} file descriptors are open, the rest is reserved for the log and for other nodes; raise the limit (ulimit -n)"
+            limit = advice_for(machine="ulimit -n", container="--ulimit nofile of the container", pod="that of the container runtime")
+            reason = f"{descriptor} file descriptors are open, the rest is reserved for the log and for other nodes; raise the limit ({limit})"
         else:
             reason = ""
         if reason:

@@ -6,6 +6,8 @@ import shlex
 import sys
 from importlib.util import find_spec
 
+from chronik._base.place import how_to_install
+
 REQUIREMENTS = {"duckdb": "duckdb>=2.0.1", "pyarrow": "pyarrow>=26"}
 """Those of the extra in pyproject.toml, by module."""
 if sys.platform == "win32":
@@ -21,13 +23,21 @@ def missing() -> str | None:
         return None
     command = _installing(REQUIREMENTS)
     with_chronik = "pip install '.[sql]' in a clone, or pip install 'chronik[sql] @ git+URL'"
-    return f"SQL needs DuckDB and pyarrow, the extra chronik[sql]. Run: {command} (a new installation gets them by {with_chronik})"
+    advice = how_to_install("sql", machine=f"run: {command} (a new installation gets them by {with_chronik})")
+    return f"SQL needs DuckDB and pyarrow, the extra chronik[sql]. {_sentence(advice)}"
 
 
 def missing_for_export() -> str | None:
     """The same for the extra `chronik[delta]`."""
     needed = REQUIREMENTS | {"deltalake": "deltalake>=1.7"}
-    return None if all(map(find_spec, needed)) else f"export needs deltalake, the extra chronik[delta]. Run: {_installing(needed)}"
+    if all(map(find_spec, needed)):
+        return None
+    advice = how_to_install("delta", machine=f"run: {_installing(needed)}")
+    return f"export needs deltalake, the extra chronik[delta]. {_sentence(advice)}"
+
+
+def _sentence(text: str) -> str:
+    return text[0].upper() + text[1:]
 
 
 def _installing(requirements: dict[str, str]) -> str:

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
+from chronik._base.place import advice_for
 from cli.ctl.command import ADMIN_ACCESS, Answer, CommandError, Exit, Session, command
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 from cli.ctl.quantiles import percentiles
@@ -141,7 +142,12 @@ def _without_node(config: Path | None, why: str) -> Iterator[Finding]:
     from cli.ctl.doctor_disks import check_disks_of_stopped_node
     from cli.ctl.machine import check_clock, check_connection, check_data_directory, check_ports_of_stopped_node
 
-    logs = "on the machine of a node: systemctl status chronik; journalctl -u chronik -n 50. For a container: docker ps -a; docker logs CONTAINER"
+    docker = "docker ps -a; docker logs CONTAINER"
+    logs = advice_for(
+        machine=f"on the machine of a node: systemctl status chronik; journalctl -u chronik -n 50. For a container: {docker}",
+        container=f"on the host: {docker}",
+        pod="kubectl describe pod POD; kubectl logs POD, also with --previous",
+    )
     yield Finding("node", PROBLEM, why, logs)
     try:
         path = find_file(str(config) if config is not None else None, os.environ)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
-from broker.io.container import this_container
+from chronik._base.place import advice_for
 from chronik._values.size import size_text
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 from wal import system
@@ -122,7 +122,11 @@ def check_open_files(pid: int) -> Finding:
     limit = line.split()[3]
     if limit != "unlimited" and int(limit) < OPEN_FILES_MIN:
         text = f"the node may open only {limit} files and connections"
-        setting = "LimitNOFILE=1048576 in its systemd unit, or ulimit -n" if this_container() is None else "the container's ulimit nofile to 65536"
+        setting = advice_for(
+            machine="LimitNOFILE=1048576 in its systemd unit, or ulimit -n",
+            container="the container's ulimit nofile to 65536",
+            pod="the limit of open files to 65536 in the container runtime of its machine",
+        )
         return Finding("limits", WARNING, text, f"set {setting}, and restart it")
     return Finding("limits", OK, f"the node may open {limit} files and connections", "")
 
@@ -133,5 +137,6 @@ def check_clock() -> Finding:
         return Finding("clock", OK, "not checked on this system", "")
     timex = ctypes.create_string_buffer(1024)  # struct timex, all zero: only read
     if ctypes.CDLL(None).adjtimex(timex) == _NOT_SYNCHRONIZED:
-        return Finding("clock", WARNING, "the clock of this machine is not synchronized", "start chrony or systemd-timesyncd; see timedatectl")
+        advice = advice_for(machine="start chrony or systemd-timesyncd; see timedatectl", container="synchronize the clock of the host (NTP)")
+        return Finding("clock", WARNING, "the clock of this machine is not synchronized", advice)
     return Finding("clock", OK, "synchronized", "")

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
+from chronik._base.place import advice_for
 from cli.ctl.cluster import problem_lines
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import counted
@@ -38,7 +39,9 @@ def force_new_cluster(
         raise CommandError(Exit.FAILED, f"{why}. Replace lost nodes with `kraft-ctl unregister`")
     number = member["node_id"]
     recover = f"""chronik-server admin force-membership --node-id {number} --members '{{"voters":[{number}],"learners":[]}}'"""
-    steps = ["systemctl stop chronik", f"{recover} --dry-run", recover, "systemctl start chronik"]
+    stop = advice_for(machine="systemctl stop chronik", container="# stop the node, and run these in a container with its volume and settings")
+    start = advice_for(machine="systemctl start chronik", container="# start the node again")
+    steps = [stop, f"{recover} --dry-run", recover, start]
     text = [
         f"A majority of the nodes does not respond. First try to bring one of them back: only that loses nothing ({PAGE}).",
         f"If their disks are lost for good, run this on node {number} ({member['addr']}). The second command shows what would be lost:",

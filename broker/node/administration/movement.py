@@ -25,6 +25,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import TaskState
 from broker.node.parts.refused import Refused
 from broker.replicas.loads import Loads
+from chronik._base.place import advice_for
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import NO_NODE
 from wal.entry import META_GROUP
@@ -224,7 +225,8 @@ class Movement:
             raise Refused("node_down", reason, f"start {nodes_text(dead)}, or remove what is lost for good (docs/operations/disk-lost.md)")
         if len(image.brokers) < 3:
             reason = f"the cluster has {len(image.brokers)} nodes, and cannot work without one of them"
-            raise Refused("too_few_nodes", reason, "restart the nodes with `systemctl restart chronik`; clients wait meanwhile")
+            command = advice_for(machine="systemctl restart chronik", container="docker restart CONTAINER", pod="kubectl delete pod POD")
+            raise Refused("too_few_nodes", reason, f"restart the nodes with `{command}`; clients wait meanwhile")
         return await self._start(StartTask(RESTART, f"restart {nodes_text(chosen)}", self._base.wall_time_ms(), nodes=tuple(chosen)))
 
     # -- running tasks ------------------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from broker.node.parts.refused import Refused
+from chronik._base.place import advice_for, how_to_install
 from wal import system
 
 SAMPLES_PER_SECOND = 50
@@ -49,7 +50,8 @@ class Profiler:
             program = shutil.which("py-spy", path=f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}")
             if program is None:
                 command = shlex.join([sys.executable, "-m", "pip", "install", "py-spy"])
-                raise Refused("no_profiler", "py-spy is not installed", f"run this on the machine of the node, which needs no restart: {command}")
+                advice = how_to_install("profile", machine=f"run this on the machine of the node, which needs no restart: {command}")
+                raise Refused("no_profiler", "py-spy is not installed", advice)
             self._clean_up()
             self._directory = tempfile.TemporaryDirectory(prefix="chronik-profile-")
             self._flamegraph = b""
@@ -90,7 +92,8 @@ class Profiler:
         why = errors.read_text(errors="replace").strip().rpartition("\n")[2] if errors.exists() else ""
         self.close()
         if not self._flamegraph:
-            hint = "in a container, allow the system call ptrace (--cap-add SYS_PTRACE)"
+            allow = "in a container, allow the system call ptrace (--cap-add SYS_PTRACE)"
+            hint = advice_for(machine=allow, container=allow, pod="run py-spy in a container of `kubectl debug --profile=general --target=chronik`")
             raise Refused("profile_failed", f"py-spy failed: {why or 'it has recorded nothing'}", hint)
 
     def flamegraph(self) -> bytes:

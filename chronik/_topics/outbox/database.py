@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Self
 
+from chronik._base.place import how_to_install
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox.tables import CREATE_ADVICE, POSTGRESQL, SQLITE, Dialect, styled
 from chronik._topics.outbox.using import Connection, Rows, is_missing_table
@@ -138,7 +139,8 @@ class _Postgres(Database):
         try:
             import psycopg
         except ImportError:
-            raise DatabaseError("the relay needs a driver for PostgreSQL: pip install 'psycopg[binary]'", is_final=True) from None
+            advice = how_to_install("outbox", machine="pip install 'psycopg[binary]'")
+            raise DatabaseError(f"the relay needs a driver for PostgreSQL: {advice}", is_final=True) from None
         self._errors = (psycopg.Error,)
         self._driver = _connect(url)
         self._cursor = self._driver.cursor()
