@@ -110,6 +110,12 @@ def _log_surroundings(config: NodeConfig) -> None:
     container = this_container()
     if container is None:
         return
+    from cli.local_node import write_note
+
+    try:
+        write_note(config)
+    except OSError as error:
+        log.info("kraft-ctl in this container may need --bootstrap-server and --tls-ca, because no temporary file can be written: %s", error)
     if config.admin.console != "off":
         log.info("For a link that logs you in to the console, run: %s kraft-ctl console", container.enter)
     if container.own is not None and not config.seeds and not config.open_listeners[0].advertised_host:

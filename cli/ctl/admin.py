@@ -50,14 +50,19 @@ class Admin:
     """`addresses`: host:port,host:port. `token`: needed for changes, unless the local token of the node can be read.
 
     With https:// before an address, all nodes are asked with TLS. `access`, the flags for login and TLS, is used only then.
+    `note`: of the node in this container (`cli.local_node`). The local token opens only that node, so the others are asked with TLS if it has TLS.
     """
 
-    def __init__(self, addresses: str, timeout_s: float, token: str | None = None, access: Mapping[str, str | None] = {}) -> None:
+    def __init__(
+        self, addresses: str, timeout_s: float, token: str | None = None, access: Mapping[str, str | None] = {}, note: Mapping[str, str] = {}
+    ) -> None:
         with explained():
             given = http_addresses(addresses, "admin")
             path = path_of(addresses)
         self._nodes = [(one.host, one.port) for one in given]
         self._paths = dict.fromkeys(self._nodes, path)
+        self._access = access
+        self._note = note
         self._tls = None
         self._basic = ""
         if any(one.tls for one in given):
@@ -92,6 +97,9 @@ class Admin:
     def for_node(self, member: Mapping[str, Any]) -> Admin:
         """A client that asks only one node. `member`: its element of /admin/cluster/members."""
         host, port = member["addr"].rpartition(":")[0], member["admin_port"]
+        if "nodes_ca" in self._note and host.strip("[]") != self._note["own_host"]:
+            access = {**self._access, "tls_ca": self._note["nodes_ca"] or self._access.get("tls_ca")}
+            return Admin(f"https://{host}:{port}", self._timeout_s, self._token, access)
         try:
             socket.getaddrinfo(host.strip("[]"), port)
         except OSError:  # the name is known to containers only: look for their published ports

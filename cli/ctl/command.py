@@ -124,7 +124,9 @@ class Session:
         access: Mapping[str, str | None] = {},
         registry: str | None = None,
         formats: Sequence[str] = FORMATS,
+        note: Mapping[str, str] = {},
     ) -> None:
+        """`note`: of the node in this container (`cli.local_node`)."""
         if output_format not in formats:
             raise usage(f"--format is '{output_format}', but must be one of {', '.join(formats)}")
         self.output_format = output_format
@@ -134,6 +136,7 @@ class Session:
         self._token = token
         self._registry = registry
         self._access = access
+        self._note = note
         self._client: Admin | None = None
 
     def kafka(self) -> Client:
@@ -160,9 +163,9 @@ class Session:
         from cli.ctl.admin import Admin
 
         if timeout_s is not None:
-            return Admin(self._admin, timeout_s, self._token, self._access)
+            return Admin(self._admin, timeout_s, self._token, self._access, self._note)
         if self._client is None:
-            self._client = Admin(self._admin, self.timeout_s, self._token, self._access)
+            self._client = Admin(self._admin, self.timeout_s, self._token, self._access, self._note)
         return self._client
 
     def registry(self) -> Registry:
@@ -230,11 +233,14 @@ ADMIN_CHANGE = (
 def session_of(flags: Mapping[str, Any], formats: Sequence[str] = FORMATS) -> Session:
     """From the common flags of a command; None: not given. Raises CommandError."""
     from chronik._kafka.client.settings.contexts import with_context
+    from cli.local_node import completed, read_note
 
     with explained():
         given = with_context(flags, warn)
+    note = read_note() if "context" in flags and "admin" not in given else {}
+    given = completed(given, note)
     access = {parameter.name: given.pop(parameter.name) for parameter in _ACCESS if parameter.name in given}
-    return Session(**given, access=access, formats=formats)
+    return Session(**given, access=access, formats=formats, note=note)
 
 
 def command(

@@ -1,0 +1,54 @@
+"""In the container of a secured node, kraft-ctl needs only a login. The certificate has one name, and an authority of its own."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from cli.certificates import authority
+from cli.local_node import completed
+from tests.processes import ROOT, ProcessCluster, wait_until
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("ca_key", "mechanism"),
+    [("KAFKA_TLS_LIVE_CA_FILE", "SCRAM-SHA-512"), pytest.param("CLUSTER_NETWORK_TLS_CA_FILE", "SCRAM-SHA-256", marks=pytest.mark.long)],
+)
+def test_a_login_is_enough(ca_key, mechanism, tmp_path):
+    own = authority.new_authority("own")
+    pair = authority.for_node(own, ["localhost"], 1)
+    (tmp_path / "ca.crt").write_bytes(own.certificate_pem)
+    (tmp_path / "tls.pem").write_bytes(pair.key_pem + pair.certificate_pem)
+    container = {"CHRONIK_IN_IMAGE": "1", "KUBERNETES_SERVICE_HOST": "127.0.0.1", "TMPDIR": str(tmp_path)}
+    cluster = ProcessCluster(tmp_path, 1, forked=False)
+    node = cluster.nodes[1]
+    node.environment |= {
+        **container,
+        **{f"CHRONIK_{port}_CERT_FILE": str(tmp_path / "tls.pem") for port in ("KAFKA_TLS", "ADMIN_TLS", "CLUSTER_NETWORK_TLS")},
+        "CHRONIK_CLUSTER_NETWORK_TLS_KEY_FILE": str(tmp_path / "tls.pem"),
+        "CHRONIK_CLUSTER_NETWORK_TLS_CA_FILE": str(tmp_path / "ca.crt"),
+        f"CHRONIK_{ca_key}": str(tmp_path / "ca.crt"),
+        "CHRONIK_ADVERTISED_HOST": "localhost",
+        "CHRONIK_KAFKA__SASL_ENABLED_MECHANISMS": mechanism,
+    }
+
+    def ctl(*arguments):
+        variables = {**os.environ, **container, "CHRONIKCTL_PASSWORD": "secret", "CHRONIKCTL_CONFIG": os.devnull}
+        command = [sys.executable, "-P", ROOT / "chronik/ctl.py", *arguments]
+        return subprocess.run(command, env=variables, input="secret\n", capture_output=True, text=True, check=False)
+
+    with cluster:
+        created = ctl("user", "create", "ann", "--admin", f"127.0.0.1:{node.admin}")
+        assert created.returncode == 0, created.stderr
+        made = ctl("topic", "create", "orders", "--user", "ann")
+        assert made.returncode == 0, made.stderr
+        wait_until("the topic", lambda: "orders" in ctl("topic", "list", "--user", "ann").stdout)
+    assert not [file for file in tmp_path.glob("chronik-node*") if b"PRIVATE" in file.read_bytes()]
+
+
+@pytest.mark.parametrize("name", ["servers", "registry", "admin", "tls_ca", "client_file"])
+def test_a_command_for_another_cluster_takes_nothing_from_the_node(name):
+    assert completed({name: "other"}, {"servers": "own:9092", "tls_ca": "own.pem"}) == {name: "other"}
