@@ -20,7 +20,7 @@ from typing import BinaryIO
 
 import chronik
 from broker.io.container import this_container
-from broker.io.machine import lack_of_memory, memory_bytes
+from broker.io.machine import lack_of_memory, memory_budget_bytes, memory_bytes, shared_budget_bytes
 from chronik import _processes as processes
 from cli.config import ConfigError
 from cli.config.keys import KEYS
@@ -195,6 +195,9 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
         "transaction.state.log.min.isr": "2" if brokers > 1 else "1",
         **kafka_settings,
     }
+    budget_bytes = shared_budget_bytes(memory_bytes(), brokers)
+    if budget_bytes < memory_budget_bytes() and plan.workers == 1:  # a supervisor gives its workers small budgets
+        kafka.setdefault("queued.max.request.bytes", str(budget_bytes))
     seeds = [f"{other.node_id}@{HOST}:{other.raft_port}" for other in plans]
     lines = [
         *(f"{name} = {json.dumps(host)}" for name, host in plan.hosts.node_keys().items()),

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable
-from functools import partial
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import cache, partial
 from typing import Any
 
 import msgspec
@@ -16,12 +17,44 @@ from uvicorn.server import ServerState
 
 from admin_api.tls import certificates
 from broker.config import TlsConfig
+from broker.io.spare import Memory, this_memory
 from broker.network.tls import Certificates
 
 CONNECTIONS_MAX = 1_000
 IDLE_S = 30
 REQUEST_BYTES_MAX = 64 << 20
 """Far above the limits of the applications, so that clients get an error in the format that they know."""
+LARGE_BYTES = 64 << 10
+MEMORY_PER_BYTE = 12
+"""A body of JSON takes so much while it is parsed and converted."""
+RETRY_S = 0.05
+
+
+class LargeRequests:
+    """Lets requests with large bodies wait, unread, until they fit into the spare memory together. One always runs. Loop thread only."""
+
+    def __init__(self, memory: Memory) -> None:
+        self._memory = memory
+        self._claimed_bytes = 0
+
+    @asynccontextmanager
+    async def turn(self, scope: Scope) -> AsyncIterator[None]:
+        length = dict(scope.get("headers", ())).get(b"content-length", b"")
+        body_bytes = int(length) if length.isdigit() else 0
+        needed_bytes = MEMORY_PER_BYTE * min(body_bytes, REQUEST_BYTES_MAX) if body_bytes >= LARGE_BYTES else 0
+        while needed_bytes and self._claimed_bytes and self._claimed_bytes + needed_bytes > self._memory.spare_bytes():
+            await asyncio.sleep(RETRY_S)
+        self._claimed_bytes += needed_bytes
+        try:
+            yield
+        finally:
+            self._claimed_bytes -= needed_bytes
+
+
+@cache
+def _large_requests() -> LargeRequests:
+    """All services of the process share it."""
+    return LargeRequests(this_memory())
 
 
 class HttpServer:
@@ -45,14 +78,18 @@ class HttpServer:
                 self._app = await asyncio.to_thread(self._create)
         await self._app(scope, receive, send)
 
+    async def _in_turn(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async with _large_requests().turn(scope):
+            await self.application(scope, receive, send)
+
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
         wrapper = scope["state"].get("connection")
-        await (wrapper.answer if wrapper else self.application)(scope, receive, send)
+        await (wrapper.answer if wrapper else self._in_turn)(scope, receive, send)
 
     def _with_limits(self) -> Callable[..., asyncio.Protocol]:
         from admin_api.connections import Connection  # imports FastAPI, which the live feed does not need
 
-        return partial(Connection, self.application, self._config.http_protocol_class, self._connections, CONNECTIONS_MAX, REQUEST_BYTES_MAX)
+        return partial(Connection, self._in_turn, self._config.http_protocol_class, self._connections, CONNECTIONS_MAX, REQUEST_BYTES_MAX)
 
     async def open(self, connection: socket.socket, handover: dict[str, Any]) -> None:
         """With "tls" in `handover`, the fields of a TlsConfig, the connection begins with a handshake."""

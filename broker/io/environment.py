@@ -15,6 +15,7 @@ from broker.io.cpu import Cpu
 from broker.io.disk import Done, NodeDisk, Runs
 from broker.io.helper import Channel, HelperProcess
 from broker.io.links import Connect, grpc_network
+from broker.io.spare import this_memory
 from broker.remote.access import BucketAccess
 from raft.api import Clock, Disk
 from wal import system
@@ -34,7 +35,8 @@ class LocalDisk(Disk, Protocol):
 class Environment(NamedTuple):
     """`open_disk` starts the disk threads, once the logs are recovered. `wal`: sizes in the log that no setting changes. `start_helper` starts a
     process for compaction, which writes to the given directory; None where that is not possible. `thread_time`: CPU seconds of the
-    calling thread. `buckets`: the way to the object stores of tiering and backup. `cpu`: measures the CPU time that the process gets."""
+    calling thread. `buckets`: the way to the object stores of tiering and backup. `cpu`: measures the CPU time that the process gets.
+    `portion`: see `Memory.portion`."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
@@ -48,6 +50,7 @@ class Environment(NamedTuple):
     thread_time: Callable[[], float] = lambda: 0.0
     buckets: BucketAccess = BucketAccess()
     cpu: Cpu = Cpu()
+    portion: Callable[[int], int] = lambda wanted_bytes: wanted_bytes
 
 
 def start_compaction(directory: str) -> HelperProcess:
@@ -59,4 +62,16 @@ def this_machine(loop: asyncio.AbstractEventLoop) -> Environment:
     random = Random(os.urandom(16))
     start_helper = start_compaction if system.LINUX else None  # elsewhere it might outlive the node
     clock, files = LoopClock(loop), file_system()
-    return Environment(loop, clock, wall_time_ms, random, files, lambda: NodeDisk(loop), grpc_network, WalSettings(), start_helper, time.thread_time)
+    return Environment(
+        loop,
+        clock,
+        wall_time_ms,
+        random,
+        files,
+        lambda: NodeDisk(loop),
+        grpc_network,
+        WalSettings(),
+        start_helper,
+        time.thread_time,
+        portion=this_memory().portion,
+    )

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Protocol
 
 import chronik
+from broker.io.guard import this_guard
 from broker.io.interpreter import resume_collector
 from chronik import _processes as processes
 from wal.system import die_first_without_memory
@@ -32,9 +33,11 @@ def launch(*arguments: str, script: str = "__main__.py", **options: Any) -> proc
     """Run a command of `chronik-server`, or of `kraft-ctl` with the script `ctl.py`. `options`: of `processes.start`. Raises ChildProcessError."""
     *python, server = chronik.program()
     try:
-        return processes.start([*python, Path(server).with_name(script), *arguments], bufsize=0, **options)
+        process = processes.start([*python, Path(server).with_name(script), *arguments], bufsize=0, **options)
     except OSError as error:  # a missing file would look like a deleted log
         raise ChildProcessError(errno.ECHILD, f"cannot start a process: {error}") from error
+    this_guard().watch(process)
+    return process
 
 
 def become_helper() -> None:

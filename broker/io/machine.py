@@ -38,10 +38,15 @@ def _cgroups(root: Path, controller: str) -> list[Path]:
     return list(dict.fromkeys(found))
 
 
+def memory_limits(root: Path = Path("/")) -> dict[Path, int]:
+    """The limits that are below the memory of the machine, by the directory of their cgroup."""
+    texts = {group: text_of(group / "memory.max") or text_of(group / "memory.limit_in_bytes") for group in _cgroups(root, "memory")}
+    return {group: int(text) for group, text in texts.items() if text.isdecimal() and int(text) < system.physical_memory_bytes()}  # not "max"
+
+
 def memory_bytes(root: Path = Path("/")) -> int:
     """Memory of the machine, or the limit of a cgroup if that is lower."""
-    limits = (text_of(group / name) for group in _cgroups(root, "memory") for name in ("memory.max", "memory.limit_in_bytes"))
-    return min([system.physical_memory_bytes(), *(int(text) for text in limits if text.isdecimal())])  # not "max"
+    return min(memory_limits(root).values(), default=system.physical_memory_bytes())
 
 
 def lack_of_memory(memory: int, nodes: int = 1) -> str:
@@ -69,6 +74,12 @@ def memory_budget_bytes(configured: int = -1, log_bytes: int = 0) -> int:
     `log_bytes`: memory that the log cannot do without. The budget is raised to twice that.
     """
     return max(configured if configured > 0 else max(memory_bytes() // BUDGET_SHARE, BUDGET_BYTES_MIN), 2 * log_bytes)
+
+
+def shared_budget_bytes(memory: int, nodes: int) -> int:
+    """The budget of each of several nodes that share `memory` bytes. Each keeps as much beside its budget as the smallest node does."""
+    beside_bytes = NODE_BYTES_MIN - BUDGET_BYTES_MIN
+    return max(min(memory // BUDGET_SHARE, memory // nodes - beside_bytes), BUDGET_BYTES_MIN)
 
 
 def descriptors_for_clients(limit: int) -> int:

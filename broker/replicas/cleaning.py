@@ -59,6 +59,7 @@ class Cleaning:
         "_holders",
         "_kept_from",
         "_next_ms",
+        "_portion",
         "_removable",
         "_retry_ms",
         "_running",
@@ -81,10 +82,12 @@ class Cleaning:
         start_helper: Callable[[], Channel] | None = None,
         troubles: Troubles | None = None,
         kept_from: Callable[[str, int], int | None] = lambda topic, partition: None,
+        portion: Callable[[int], int] = lambda wanted_bytes: wanted_bytes,
     ) -> None:
         """`settings`: current broker settings. `removable`: offset of each partition below which tombstones may go, because no
         replica needs them (`broker.replicas.agreement`). `holders`: see `MetadataImage.holders`. `start_helper`: see `LogCleaner`.
-        `kept_from`: see `Plan`."""
+        `kept_from`: see `Plan`. `portion`: see `Memory.portion`."""
+        self._portion = portion
         self._kept_from = kept_from
         self._holders = holders
         self._removable = removable
@@ -155,7 +158,7 @@ class Cleaning:
         if self._behind_since_ms < 0:
             self._behind_since_ms = self._clock.now_ms()
         patience_s = max(self._behind_since_ms + PATIENCE_MS - self._clock.now_ms(), 0) / 1000
-        table_bytes = int_setting(self._settings, "log.cleaner.dedupe.buffer.size")
+        table_bytes = self._portion(int_setting(self._settings, "log.cleaner.dedupe.buffer.size"))
         limits = Limits(
             table_bytes, bytes_per_second, self._removable.get(partition.group_id, 0), patience_s, self._kept_from(partition.topic, partition.index)
         )

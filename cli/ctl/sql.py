@@ -63,7 +63,7 @@ def sql(
     with session.kafka() as client:
         registry = registry_of(settings["servers"] or "", settings["registry"], client.access, session.timeout_s, ADVICE)
         source = KafkaSource(client, registry, ADVICE)
-        engine = Engine(source, window, patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
+        engine = Engine(source, window, _memory_settings(), patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
         try:
             if into is not None:
                 return _into(session, engine, source, query, into, key or [], csv or [])
@@ -126,3 +126,13 @@ def _settings(session: Session) -> Answer:
         "key_pem": with_lines(file.key_pem),
     }
     return Answer({**settings, "login": login, "tls": tls if file.tls and not cluster.tls_ca else None}, ())
+
+
+def _memory_settings() -> dict[str, str]:
+    """DuckDB takes four fifths of a container's memory, even if a node runs there. With less, it uses the temporary directory sooner."""
+    from broker.io.spare import PORTION_BYTES_MIN, this_memory
+    from cli.local_node import read_note
+
+    memory = this_memory()
+    is_shared = memory.is_limited and bool(read_note())
+    return {"memory_limit": f"{max(memory.spare_bytes() // 2, PORTION_BYTES_MIN)}B"} if is_shared else {}

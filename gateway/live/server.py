@@ -11,6 +11,7 @@ from uvicorn.config import Config
 from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
 from uvicorn.server import ServerState
 
+from broker.io.spare import this_memory
 from gateway.live.brokers import Brokers
 from gateway.live.session import Session
 
@@ -75,5 +76,7 @@ class LiveServer:
         session = Session(receive, send, Brokers(scope["state"]["handover"]), self._executor)
         if len(self._state.connections) > CONNECTIONS_MAX:
             await session.close(f"this node has {CONNECTIONS_MAX} clients of the live feed; use another node")
+        elif this_memory().spare_bytes() < 0:
+            await session.close("this node has no memory for another client of the live feed; use another node, or give this one more")
         else:
             await session.run()

@@ -61,6 +61,21 @@ def test_a_query_ends_at_its_limit_of_memory(text):
     assert "more than its 300 MB of memory" in outcome(text, memory_bytes=300_000_000).message
 
 
+def test_a_query_gets_only_the_spare_memory():
+    memory = SimpleNamespace(spare_bytes=lambda: 200_000_000)
+    order = Order("select len(repeat('x', 300_000_000))", "UTC", Limits(), True)
+    failure = Query(order, lambda: nullcontext(NO_TOPICS), memory).run()
+    assert failure.message == "the query needs more than its 200 MB of memory, which is all that this node can spare now"
+    assert "give the node more memory" in failure.hint
+
+
+def test_a_running_query_gives_way_when_the_broker_needs_the_memory():
+    memory = SimpleNamespace(spare_bytes=lambda: -1 if query._has_begun else 1 << 40)
+    order = Order("select count(*) from range(1e15::bigint) where range % 7 = 9", "UTC", Limits(), True)
+    query = Query(order, lambda: nullcontext(NO_TOPICS), memory)
+    assert "all that this node can spare now" in query.run().message
+
+
 def test_a_result_that_is_cut_says_so():
     whole = outcome("select range as a, range as a from range(3) order by 1 desc", rows=3)
     assert ([one.name for one in whole.columns], whole.rows, whole.cut) == (["a", "a_1"], [["2", "2"], ["1", "1"], ["0", "0"]], "")
@@ -74,13 +89,14 @@ def test_the_process_can_call_only_the_methods_of_a_source(method, arguments):
         answer_call(NO_TOPICS, Call(method, Raw(msgpack.encode(arguments))))
 
 
-def test_further_queries_wait_and_then_are_refused():
-    queries, started, release = Queries(), threading.Semaphore(0), threading.Event()
+@pytest.mark.parametrize(("limit_bytes", "running"), [(512_000_000, 1), (1 << 30, RUNNING_MAX)])
+def test_further_queries_wait_and_then_are_refused(limit_bytes, running):
+    queries, started, release = Queries(SimpleNamespace(limit_bytes=limit_bytes)), threading.Semaphore(0), threading.Event()
     held = SimpleNamespace(run=lambda: started.release() or release.wait())
     futures = [queries.submit(held) for _ in range(RUNNING_MAX + WAITING_MAX)]
     try:
-        assert all(started.acquire(timeout=60) for _ in range(RUNNING_MAX))
-        assert sum(one.running() for one in futures) == RUNNING_MAX
+        assert all(started.acquire(timeout=60) for _ in range(running))
+        assert sum(one.running() for one in futures) == running
         with pytest.raises(Refused, match="more wait"):
             queries.submit(held)
         assert futures.pop().cancel()

@@ -75,6 +75,7 @@ class NodeBase:
         self.quarantine = beside_segments(self.files, self.directory, "quarantine")
         self.incarnation = self._next_incarnation()
         self.disk = environment.open_disk()
+        self.portion = environment.portion
         start = environment.start_helper
         self.start_helper = partial(start, beside_segments(self.files, self.directory, WORK_DIRECTORY)) if start is not None else None
         self.random = environment.random

@@ -139,7 +139,15 @@ class Member:
         self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
         self._ranges = RangeSwitch(store, base.disk, base.controller, base.image, base.tasks)
         self.cleaning = Cleaning(
-            clock, base.time.passed_ms, base.settings, self._agreement.removable, self._holders, base.start_helper, base.troubles, self._kept_from
+            clock,
+            base.time.passed_ms,
+            base.settings,
+            self._agreement.removable,
+            self._holders,
+            base.start_helper,
+            base.troubles,
+            self._kept_from,
+            base.portion,
         )
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
         self.shares = self._shares(base, context)

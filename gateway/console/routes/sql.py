@@ -12,6 +12,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import StreamingResponse
 from pydantic import BaseModel, Field
 
+from broker.io.spare import this_memory
 from chronik._base.address import is_loopback
 from chronik._sql import extra
 from chronik._sql.kafka_source import KafkaSource
@@ -50,7 +51,8 @@ def obstacle(terms: Terms, sandboxed: bool) -> Failure | None:
 @routes.get("/sql")
 def describe(visit: Reading) -> Response:
     sandboxed = sandbox.is_available()
-    return answer({"obstacle": obstacle(visit.terms, sandboxed), "sandboxed": sandboxed, "limits": Limits()})
+    limits = Limits().within(this_memory().spare_bytes())
+    return answer({"obstacle": obstacle(visit.terms, sandboxed), "sandboxed": sandboxed, "limits": limits})
 
 
 @routes.post("/sql")

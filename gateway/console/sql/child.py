@@ -30,7 +30,7 @@ from chronik._sql.json_text import distinct_names, json_text
 from chronik._sql.source import Source
 from chronik._sql.window import Window
 from gateway.console.sql import sandbox
-from gateway.console.sql.messages import Column, Failure, Limits, Link, Order, Progress, Result, out_of_memory
+from gateway.console.sql.messages import STACKS_BYTES, Column, Failure, Limits, Link, Order, Progress, Result, out_of_memory
 from gateway.console.sql.sources import RemoteSource
 
 PROGRESS_S = 0.2
@@ -84,14 +84,17 @@ def _engine(link: Link, order: Order) -> Engine:
 
 
 def _confine(limits: Limits) -> None:
-    """The gateway watches the resident memory. The kernel's limit holds between two of its looks."""
+    """The gateway watches the memory. The kernel's soft limit holds until its next look, at which the gateway moves it."""
     _load_libraries()
     if sys.platform == "linux":
         import resource
 
-        data_bytes = psutil.Process().memory_info().data + 2 * limits.memory_bytes
+        used = psutil.Process().memory_info()
+        left_bytes = max(limits.memory_bytes - (used.rss - used.shared), 0)
+        soft_bytes = used.data + left_bytes + STACKS_BYTES
+        hard_bytes = soft_bytes + limits.memory_bytes
         with suppress(ValueError):  # the node has a lower limit
-            resource.setrlimit(resource.RLIMIT_DATA, (data_bytes, data_bytes))
+            resource.setrlimit(resource.RLIMIT_DATA, (soft_bytes, hard_bytes))
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     sandbox.enter()
 

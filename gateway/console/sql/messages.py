@@ -12,14 +12,21 @@ from msgspec import Struct
 from broker.io.helper import LENGTH_BYTES, frame
 from chronik._sql.errors import Kind
 
+STACKS_BYTES = 24 << 20
+"""The kernel's limit counts the stacks of new threads in full, though they stay nearly empty."""
+
 
 class Limits(Struct, frozen=True):
-    """`memory_bytes`: resident, of the whole process. DuckDB gets half of it."""
+    """`memory_bytes`: of the whole process, without its code. DuckDB gets half of it."""
 
     seconds: float = 120
     memory_bytes: int = 1_000_000_000
     rows: int = 10_000
     result_bytes: int = 10_000_000
+
+    def within(self, spare_bytes: int) -> Limits:
+        """These limits, on a node that has only so much memory to spare."""
+        return msgspec.structs.replace(self, memory_bytes=min(self.memory_bytes, max(spare_bytes, 0)))
 
 
 class Order(Struct, frozen=True):
@@ -74,7 +81,10 @@ class Failure(Struct, tag="failure"):
 
 def out_of_memory(limits: Limits) -> Failure:
     message = f"the query needs more than its {limits.memory_bytes // 1_000_000:,} MB of memory"
-    return Failure(message, "select fewer columns or groups, or use kraft-ctl sql, which has no such limit")
+    if limits.memory_bytes >= Limits().memory_bytes:
+        return Failure(message, "select fewer columns or groups, or use kraft-ctl sql, which has no such limit")
+    hint = "select fewer columns or groups, use kraft-ctl sql on your own machine, or give the node more memory"
+    return Failure(f"{message}, which is all that this node can spare now", hint)
 
 
 class Link:

@@ -2,12 +2,13 @@
 
 import asyncio
 import socket
+from types import SimpleNamespace
 
 from starlette.requests import Request
 from starlette.responses import Response
 
 from admin_api import connections
-from gateway.http import HttpServer
+from gateway.http import HttpServer, LargeRequests
 
 
 async def count_bytes(scope, receive, send):
@@ -33,3 +34,23 @@ async def test_a_connection_without_a_request_is_closed(monkeypatch):
     reader, writer = await connect()
     assert await reader.read() == b""
     writer.close()
+
+
+async def test_large_requests_take_turns_while_memory_is_short():
+    memory = SimpleNamespace(spare_bytes=lambda: 0)
+    requests = LargeRequests(memory)
+    large = {"headers": [(b"content-length", b"1000000")]}
+
+    async def run(scope):
+        async with requests.turn(scope):
+            pass
+
+    async with requests.turn(large):
+        second = asyncio.ensure_future(run(large))
+        await run({"headers": [(b"content-length", b"1000")]})
+        await asyncio.sleep(0.1)
+        assert not second.done()
+    await second
+    memory.spare_bytes = lambda: 24_000_000
+    async with requests.turn(large):
+        await run(large)

@@ -14,6 +14,7 @@ from crc32c import crc32c
 
 from broker.backup.archive import Archive, BackupError, Piece
 from broker.backup.restore.window import FIRST_BYTES, Window
+from broker.io.spare import this_memory
 from broker.remote.bucket import BucketError, DamagedObject, MissingObject
 from broker.remote.threads import start_thread
 from chronik._base.errors import check
@@ -56,7 +57,8 @@ class Downloads:
         self._ahead_bytes = 0
         self._waiting: deque[_Range] = deque()
         self._running: list[_Range] = []
-        self._window = Window(AHEAD_BYTES)
+        self._ahead_bytes_max = this_memory().portion(AHEAD_BYTES)
+        self._window = Window(self._ahead_bytes_max)
 
     def take(self, piece: Piece) -> bytes:
         """Blocks. Earlier pieces that were not taken are dropped. Raises BackupError."""
@@ -72,7 +74,7 @@ class Downloads:
                 return self._cut(piece, within, result)
 
     def _plan(self) -> None:
-        while self._ahead_bytes + WINDOW_BYTES <= AHEAD_BYTES:
+        while self._ahead_bytes + WINDOW_BYTES <= self._ahead_bytes_max:
             window = self._next_window()
             if not window:
                 return

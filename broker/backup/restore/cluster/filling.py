@@ -25,6 +25,7 @@ from broker.backup.restore.cluster.replaying import apply_entries, begin, empty_
 from broker.config import NodeConfig
 from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
+from broker.io.spare import this_memory
 from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.partition.observer import join_state
@@ -234,7 +235,8 @@ class Filling:
     async def _check_tiered(self, tiered: Sequence[tuple[_Replica, Partition]]) -> None:
         """Read the index at the end of each tiered object."""
         urls = list(self._source.image.prefixes)
-        indexes = Indexes(Requests(self._config.remote, self._source.buckets, MemoryBudget(INDEXES_BYTES), lambda: urls))
+        budget = MemoryBudget(this_memory().portion(INDEXES_BYTES))
+        indexes = Indexes(Requests(self._config.remote, self._source.buckets, budget, lambda: urls))
 
         async def check(replica: _Replica, partition: Partition) -> None:
             tier = partition.tier
