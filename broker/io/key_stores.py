@@ -6,7 +6,8 @@ import os
 import ssl
 
 from broker.config import KeyStores, TlsConfig
-from chronik._base.pem import read_pem
+from chronik._base.pem import find_mistake, read_pem
+from chronik._kafka.errors import TlsError
 from chronik._kafka.security.key_stores import certificates_in, read_store, use_key, use_trust, with_lines
 
 
@@ -33,6 +34,23 @@ def load_files(context: ssl.SSLContext, config: TlsConfig) -> None:
     if config.ca_file:
         context.load_verify_locations(config.ca_file)
         context.verify_mode = ssl.CERT_REQUIRED
+
+
+def why_unusable(config: TlsConfig) -> str:
+    """Why a port would not take what is in the files now; "" if it would."""
+    try:
+        load_files(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config)
+    except (OSError, ValueError) as error:
+        return str(explain(config, error))
+    return ""
+
+
+def explain(config: TlsConfig, error: Exception) -> TlsError:
+    files = ", ".join(filter(None, (config.cert_file, config.key_file, config.ca_file)))
+    if config.stores is not None:
+        return TlsError(f"TLS with {files or 'ssl.keystore.key'}: {error}. Check ssl.keystore.*, ssl.key.password and ssl.truststore.*")
+    why = find_mistake(config.cert_file, config.key_file, config.ca_file) or (error.strerror if isinstance(error, OSError) else "") or str(error)
+    return TlsError(f"TLS with {files}: {why}. The files must be readable, in PEM format, and the key without a password")
 
 
 def load_key(context: ssl.SSLContext, config: TlsConfig, stores: KeyStores) -> None:

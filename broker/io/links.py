@@ -90,7 +90,8 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
     from broker.io.node_tls import NodeCertificates
     from broker.security.node_certificates import certificate_refusal, name_in
 
-    current = NodeCertificates(network.tls).current
+    certificates = NodeCertificates(network.tls)
+    current = certificates.current
     refusal = peers and certificate_refusal(peers, current().chain)
     if peers is not None and peers.principal_rules and refusal is None:  # the trust store may be a copy of that for clients
         logger.warning(
@@ -100,6 +101,7 @@ def _credentials(network: NetworkConfig) -> dict[str, Any]:
     return found | {
         "channel_pem": current if uses else None,
         "server_pem": current,
+        "check_certificates": certificates.check,
         "needs_certificates": network.needs_certificates,
         "certificate_refusal": refusal,
         "name_in_certificate": None if network.tls.verifies_hosts else name_in,

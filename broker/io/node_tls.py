@@ -6,7 +6,8 @@ import logging
 import threading
 
 from broker.config import TlsConfig
-from broker.io.key_stores import as_pem, file_versions, load_files
+from broker.io.key_stores import as_pem, file_versions, load_files, why_unusable
+from chronik._kafka.errors import TlsError
 from raft.transport.tls import Pem
 from wal.system import tls_context
 
@@ -14,13 +15,21 @@ log = logging.getLogger("chronik_cluster")
 
 
 class NodeCertificates:
-    """Any thread. The constructor raises OSError or ValueError."""
+    """Any thread. The constructor raises TlsError."""
 
     def __init__(self, config: TlsConfig) -> None:
         self._config = config
         self._lock = threading.Lock()
         self._seen = file_versions(config)
-        self._pem = Pem(*as_pem(config))
+        try:
+            self._pem = Pem(*as_pem(config))
+        except (OSError, ValueError, TypeError) as error:
+            raise TlsError(why_unusable(config) or f"TLS between nodes: {error}") from error
+
+    def check(self) -> None:
+        """Raise TlsError if OpenSSL refuses the files. It also refuses weak certificates with which gRPC works."""
+        if problem := why_unusable(self._config):
+            raise TlsError(problem)
 
     def current(self) -> Pem:
         """Invalid files, such as a new certificate whose key has not arrived yet, are tried again when they change."""

@@ -15,11 +15,10 @@ from functools import partial
 from typing import Any
 
 from broker.config import TlsConfig
-from broker.io.key_stores import file_versions, load_files
+from broker.io.key_stores import explain, file_versions, load_files
 from broker.network.alerts import handshake_socket, send_alerts
 from broker.network.connection import Connection
 from broker.network.server_name import server_name
-from chronik._base.pem import find_mistake
 from chronik._kafka.errors import TlsError
 from wal.system import tls_context
 
@@ -33,23 +32,6 @@ HANDSHAKES_MAX = 256
 PACE_S = 0.001
 _RECORD_BYTES_MAX = 5 + 16 * 1024
 _HANDSHAKE, _WAIT_S = 22, 0.1
-
-
-def why_unusable(config: TlsConfig) -> str:
-    """Why a port would not take what is in the files now; "" if it would."""
-    try:
-        load_files(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), config)
-    except (OSError, ValueError) as error:
-        return str(_explain(config, error))
-    return ""
-
-
-def _explain(config: TlsConfig, error: Exception) -> TlsError:
-    files = ", ".join(filter(None, (config.cert_file, config.key_file, config.ca_file)))
-    if config.stores is not None:
-        return TlsError(f"TLS with {files or 'ssl.keystore.key'}: {error}. Check ssl.keystore.*, ssl.key.password and ssl.truststore.*")
-    why = find_mistake(config.cert_file, config.key_file, config.ca_file) or (error.strerror if isinstance(error, OSError) else "") or str(error)
-    return TlsError(f"TLS with {files}: {why}. The files must be readable, in PEM format, and the key without a password")
 
 
 class Certificates:
@@ -73,7 +55,7 @@ class Certificates:
             if config.ciphers:
                 context.set_ciphers(config.ciphers)
         except (OSError, ValueError) as error:
-            raise _explain(config, error) from error
+            raise explain(config, error) from error
         if self._optional and config.checks_clients:
             context.verify_mode = ssl.CERT_OPTIONAL
         return context

@@ -111,6 +111,8 @@ class GrpcNetwork:
         try:
             self.port = self._bind(server)
         except (RuntimeError, OSError) as error:
+            if isinstance(error, RuntimeError) and self._config.check_certificates is not None:  # grpcio gives no reason
+                self._config.check_certificates()
             raise TransportError(_bind_text(self._config.listen, str(error))) from None
         if not self.port:
             raise TransportError(_bind_text(self._config.listen, "the address is not available"))

@@ -90,6 +90,7 @@ class NetworkConfig:
     compresses: bool = False  # the requests of our data sessions
     channel_pem: Callable[[], Pem] | None = None  # the current certificates, if this node connects with TLS
     server_pem: Callable[[], Pem] | None = None  # the same, if its port has TLS
+    check_certificates: Callable[[], None] | None = None  # raises an error that names the faulty file; called if grpcio refuses to listen
     needs_certificates: bool = True  # of callers with TLS
     accepts_plain: bool = False  # in spite of `server_pem`, `passwords` and `certificate_refusal`
     login: tuple[str, str] | None = field(default=None, repr=False)  # user and password of this node

@@ -1,9 +1,11 @@
 """Certificates between nodes are renewed while the nodes run, also after they have expired."""
 
 import json
+import subprocess
 
 import pytest
 
+from cli.exits import Exit
 from tests.certificates import expire, make_authority, make_certificate
 from tests.processes import ProcessCluster, wait_until
 
@@ -49,3 +51,24 @@ def test_an_expired_certificate_is_named_and_a_new_authority_needs_no_restart(tm
         wait_until("all nodes to reach each other", lambda: all_reachable(cluster), 60)
         wait_until("the end of the warning", lambda: "expired" not in reasons(third), 60)
         assert cluster.surprises() == []
+
+
+@pytest.mark.parametrize("stream", ["loop", "grpcio"])
+@pytest.mark.parametrize("mistake", ["has a password", "key values mismatch", "No such file"])
+def test_a_key_that_cannot_be_used_is_named(tmp_path, stream, mistake):
+    authority = make_authority(tmp_path)
+    certificate, key = make_certificate(authority, "node")
+    wrong = tmp_path / "wrong.key"
+    if mistake == "has a password":
+        subprocess.run(["openssl", "pkey", "-in", key, "-aes256", "-passout", "pass:secret", "-out", wrong], check=True)
+    elif mistake == "key values mismatch":
+        make_certificate(authority, "wrong")
+    keys = {"STREAM": stream, "TLS_CERT_FILE": certificate, "TLS_KEY_FILE": wrong, "TLS_CA_FILE": authority}
+    node = ProcessCluster(tmp_path).nodes[1]
+    node.start(**{f"CHRONIK_CLUSTER_NETWORK_{name}": str(value) for name, value in keys.items()})
+    try:
+        assert node.process.wait(60) == Exit.USAGE, node.log_tail()
+    finally:
+        node.kill()
+    last = node.log.read_text().splitlines()[-1]
+    assert str(wrong) in last and mistake in last and "unix-abstract" not in node.log.read_text()

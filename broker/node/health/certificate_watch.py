@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from broker.config import NodeConfig, TlsConfig
-from broker.io.key_stores import certificates_of, file_versions
+from broker.io.key_stores import certificates_of, file_versions, why_unusable
 from broker.io.tasks import OneAtATime, Spawn
-from broker.network.tls import why_unusable
 from broker.node.health.problems import DEGRADED, Problem, utc
 
 READ_EVERY_MS = 10_000
