@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 from functools import partial
 from random import Random
@@ -48,6 +48,8 @@ logger = logging.getLogger("chronik_raft")
 _PROBE_TIMEOUT_MS = 300  # limit for detecting that the process of a lost session has ended
 _PROBES_AFTER_MS = (0, 15, 45)  # an ending process may close its connections shortly before its port
 _STABLE_MS = 1000  # a shorter session does not reset the back-off
+_LOOP_AGAIN_MS = 1000  # while a session runs on grpcio, the event loop tries again after this time, then ever less often
+_LOOP_AGAIN_MS_MAX = 60_000
 _NOT_CONNECTED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.UNAUTHENTICATED)  # the second: the certificate lacks the host
 _ONLY_GRPCIO = (
     "replication to node %d takes more CPU time, because only grpcio can connect to it (%s); "
@@ -75,6 +77,15 @@ def _is_refusal(error: OSError) -> bool:
     """Whether the port is closed. asyncio reports the errors of several addresses of one host name as one text."""
     text, mark = str(error), f"[Errno {errno.ECONNREFUSED}]"
     return error.errno == errno.ECONNREFUSED or (mark in text and text.count(mark) == text.count("[Errno "))
+
+
+async def _beside(background: Coroutine[Any, Any, None], work: Awaitable[str]) -> str:
+    """The result of `work`. `background` runs at most as long."""
+    task = asyncio.create_task(background)
+    try:
+        return await work
+    finally:
+        task.cancel()
 
 
 class PeerLink:
@@ -139,7 +150,7 @@ class PeerLink:
         return ""
 
     async def _dial_on_loop(self) -> None:
-        """If the connection fails, grpcio says why. If it has no objection and we fail again, it accepts certificates that OpenSSL refuses."""
+        """If the connection fails, grpcio says why. If it has no objection and we fail again, it may accept certificates that OpenSSL refuses."""
         try:
             await self._run_on_loop()
             return
@@ -148,7 +159,9 @@ class PeerLink:
         try:
             await self._run_on_loop()
         except NotGreetedError as error:
-            await self._dial_with_grpcio(str(error))
+            if self._config.channel_pem is None:
+                raise UnreachableError(str(error), unknown=False) from None
+            await self._dial_with_grpcio()
 
     async def _run_on_loop(self) -> None:
         metadata = self._metadata()
@@ -171,8 +184,7 @@ class PeerLink:
             if await call.code() in _NOT_CONNECTED:
                 await call
 
-    async def _dial_with_grpcio(self, why: str = "") -> None:
-        """`why`: the event loop could not connect."""
+    async def _dial_with_grpcio(self) -> None:
         async with self._channel() as channel:
             exchange: Any = channel.stream_stream(EXCHANGE_METHOD, request_serializer=None, response_deserializer=None)
             async with self._in_time():
@@ -181,9 +193,26 @@ class PeerLink:
                 answer = await call.initial_metadata()
                 if KEY_INCARNATION not in answer:
                     raise failure(await call.code(), await call.details())
-            if why and self._lane is Lane.DATA:
-                logger.warning(_ONLY_GRPCIO, self._peer, why)
             await self._serve(answer, call, call.cancel)
+
+    async def _return_to_loop(self, session: Session) -> None:
+        """End `session`, which runs on grpcio, when the event loop can connect. A refused certificate looks like a dropped connection."""
+        delay_ms, has_warned = _LOOP_AGAIN_MS, False
+        while True:
+            await asyncio.sleep(delay_ms / 1000)
+            delay_ms = min(2 * delay_ms, _LOOP_AGAIN_MS_MAX)
+            try:
+                async with self._in_time():
+                    await self._loop_calls.greet(self._address)
+            except UnreachableError:
+                continue
+            except NotGreetedError as error:
+                if self._lane is Lane.DATA and not has_warned:
+                    logger.warning(_ONLY_GRPCIO, self._peer, error)
+                    has_warned = True
+            else:
+                session.end("the event loop can connect now")
+                return
 
     @asynccontextmanager
     async def _channel(self) -> AsyncIterator[grpc.aio.Channel]:
@@ -219,9 +248,11 @@ class PeerLink:
         self._complaint = ""
         registry.failures.pop(self._address, None)
         reason, refused = "the connection is closed, because the peer was removed or has a new address", False
+        is_fallback = self._config.stream_on_loop and not isinstance(call, Stream)
         try:
             registry.opened(session)
-            reason = await session.run(read, write, receive)
+            running = session.run(read, write, receive)
+            reason = await (_beside(self._return_to_loop(session), running) if is_fallback else running)
             registry.closed(session)
             close()
             refused = await self._refuses_now()

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
@@ -39,6 +39,19 @@ class LoopCalls:
 
     async def open(self, address: str, metadata: Metadata) -> tuple[Stream, dict[str, str | bytes]]:
         """Returns the stream and the peer's metadata. Raises NotGreetedError or AioRpcError. The caller sets the time limit."""
+        async with self._connect(address) as stream:
+            stream.send_headers(request_headers(address, self._config.channel_pem is not None, EXCHANGE_METHOD, metadata))
+            return stream, metadata_of(await stream.headers())
+
+    async def greet(self, address: str) -> None:
+        """Connect without making a call. Raises NotGreetedError. The caller sets the time limit."""
+        async with self._connect(address) as stream:
+            await stream.greeting()
+            stream.close()
+
+    @asynccontextmanager
+    async def _connect(self, address: str) -> AsyncIterator[Stream]:
+        """The stream stays open unless the block fails."""
         config, (host, port) = self._config, split_address(address)
         stream = Stream(config, True, self._buffer)
         try:
@@ -47,8 +60,7 @@ class LoopCalls:
             transport, _ = await asyncio.get_running_loop().create_connection(lambda: stream, host, port, ssl=context, server_hostname=name)
             if stream.transport is not None and not transport.is_closing():
                 set_socket_options(transport.get_extra_info("socket"), config)
-            stream.send_headers(request_headers(address, context is not None, EXCHANGE_METHOD, metadata))
-            return stream, metadata_of(await stream.headers())
+            yield stream
         except BaseException as error:
             stream.close()
             if isinstance(error, OSError | ValueError):

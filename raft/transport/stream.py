@@ -67,6 +67,11 @@ class Stream(asyncio.BufferedProtocol):
         if last:
             self._end(failure(grpc.StatusCode.CANCELLED, "closed"))
 
+    async def greeting(self) -> None:
+        """Wait until the peer has answered in HTTP/2."""
+        while not self.greeted:
+            await self._arrival()
+
     async def headers(self) -> Headers:
         """The first headers of the peer."""
         while self._headers is None:
@@ -188,6 +193,8 @@ class Stream(asyncio.BufferedProtocol):
         self._arrived.set()
 
     def reply(self, frames: bytes) -> None:
+        if self._headers is None:  # the first reply is to the greeting
+            self._arrived.set()
         if self._is_congested:
             self._replies += 1
             if self._replies > REPLIES_MAX:

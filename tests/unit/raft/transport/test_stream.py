@@ -17,7 +17,7 @@ from broker.io.node_tls import NodeCertificates
 from broker.security.node_certificates import name_in
 from raft import http2
 from raft.api import Lane
-from raft.transport import front, loop_calls
+from raft.transport import client, front, loop_calls
 from raft.transport.headers import request_headers
 from raft.transport.login import ChannelLogin
 from raft.transport.loop_calls import LoopCalls, NotGreetedError
@@ -201,7 +201,8 @@ async def test_the_host_need_not_be_verified(make_node, authority):
     assert on_loop(one, True) == {True}
 
 
-async def test_a_certificate_that_only_grpcio_accepts_goes_on_working(make_node, authority, caplog):
+async def test_a_certificate_that_only_grpcio_accepts_goes_on_working(make_node, authority, caplog, monkeypatch):
+    monkeypatch.setattr(client, "_LOOP_AGAIN_MS", 10)
     certificate, key = make_certificate(authority, "weak")
     signer = ("-CA", authority, "-CAkey", authority.with_suffix(".key"), "-extfile", key.with_suffix(".ext"))
     subprocess.run(
@@ -212,7 +213,28 @@ async def test_a_certificate_that_only_grpcio_accepts_goes_on_working(make_node,
     await connected(one, two)
     await check_echo(one, 2)
     assert on_loop(one, True) == on_loop(two, True) == {False}
+    await until(lambda: caplog.text.count("because only grpcio can connect") == 2, "the warnings")
+    make_certificate(authority, "weak")
+    await until(lambda: on_loop(one, True) == on_loop(two, True) == {True}, "the return to the event loop")
     assert caplog.text.count("because only grpcio can connect") == 2
+
+
+@pytest.mark.parametrize("uses_tls", [False, True])
+async def test_dropped_connections_leave_no_session_on_grpcio(make_node, authority, caplog, monkeypatch, uses_tls):
+    drops, serve = [None] * 4, LoopCalls.serve  # two in a row for each lane
+
+    async def drop_or_serve(*arguments):
+        return drops.pop() if drops else await serve(*arguments)
+
+    monkeypatch.setattr(LoopCalls, "serve", drop_or_serve)
+    monkeypatch.setattr(client, "_LOOP_AGAIN_MS", 10)
+    config = with_tls(authority) if uses_tls else CONFIG
+    one, two = await started(make_node, config, config)
+    one.network.set_peers({2: two.address})
+    sessions = [one.network._registry.outgoing[lane] for lane in Lane]
+    await until(lambda: all(2 in lane and lane[2].stream for lane in sessions), "both lanes on the event loop")
+    await check_echo(one, 2, (10,))
+    assert not drops and "only grpcio" not in caplog.text
 
 
 async def test_an_intermediate_authority_is_enough_to_trust(make_node, authority):
