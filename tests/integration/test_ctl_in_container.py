@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from cli.certificates import authority
+from cli.ctl.admin import Admin
 from cli.local_node import completed
 from tests.processes import ROOT, ProcessCluster, wait_until
 
@@ -52,3 +53,9 @@ def test_a_login_is_enough(ca_key, mechanism, tmp_path):
 @pytest.mark.parametrize("name", ["servers", "registry", "admin", "tls_ca", "client_file"])
 def test_a_command_for_another_cluster_takes_nothing_from_the_node(name):
     assert completed({name: "other"}, {"servers": "own:9092", "tls_ca": "own.pem"}) == {name: "other"}
+
+
+def test_other_nodes_are_asked_with_tls_and_the_own_one_with_the_local_token():
+    admin = Admin("127.0.0.1:8080", 1, note={"own_host": "127.0.0.1", "nodes_ca": ""})
+    urls = [admin.for_node({"addr": f"127.0.0.{node}:9093", "admin_port": 8080, "node_id": node}).url for node in (1, 2)]
+    assert urls == ["http://127.0.0.1:8080", "https://127.0.0.2:8080"]
