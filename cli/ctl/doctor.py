@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._base.place import advice_for
 from cli.ctl.command import ADMIN_ACCESS, Answer, CommandError, Exit, Session, command
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 from cli.ctl.quantiles import percentiles
@@ -138,6 +137,7 @@ def _configuration(flag: Path | None) -> Iterator[Finding]:
 
 def _without_node(config: Path | None, why: str) -> Iterator[Finding]:
     """No node responds: look whether one could start here, and which of its seeds it would reach."""
+    from chronik._base.place import advice_for
     from cli.config import ConfigError, find_file, load, node_config
     from cli.ctl.doctor_disks import check_disks_of_stopped_node
     from cli.ctl.machine import check_clock, check_connection, check_data_directory, check_ports_of_stopped_node

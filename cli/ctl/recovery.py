@@ -7,7 +7,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._base.place import advice_for
 from cli.ctl.cluster import problem_lines
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import counted
@@ -31,6 +30,8 @@ def force_new_cluster(
 
     For the case that the others are lost. That node must be stopped for it, so this command changes nothing. Refuses while the cluster has a leader.
     """
+    from chronik._base.place import advice_for
+
     admin = session.admin()
     member = _member(admin.get("/admin/cluster/members"), node)
     leader = admin.ask("/admin/cluster/leader")
