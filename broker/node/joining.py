@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NoReturn
 
 import msgspec
@@ -26,7 +27,7 @@ from broker.metadata.joining.joiner import (
 )
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.controller import METHOD_SUBMIT
-from broker.metadata.operations.operations import REFUSALS, RegisterBroker, registration_error
+from broker.metadata.operations.operations import REFUSALS, RegisterBroker, registration_error, removed_broker_text
 from broker.metadata.planning.reconciler import meta_lacks_voters
 from broker.metadata.planning.redundancy import SAFE_REPLICAS
 from broker.metadata.replication.group import why_unusable
@@ -38,7 +39,7 @@ from broker.node.parts.progress import Progress
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.lost_entries import LostEntries
 from broker.replicas.repair import KeepFiles
-from chronik._base.errors import DamageError, DataDirectoryError
+from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.membership import encode, simple
 from raft.core.replica_id import generation_of, node_of, replica_of
@@ -294,6 +295,9 @@ class Joining:
         """Raise DataDirectoryError. An outdated data directory is marked as retired, so that later starts do not pass for newer ones."""
         if refusal.code == ErrorCode.STALE_BROKER_EPOCH and self._identity is not None:
             self._base.identities.save(as_retired(self._identity))
+        if refusal.message == removed_broker_text(self._base.node_id):
+            with suppress(OSError, DiskFullError):  # the refusal matters more
+                self._base.identities.note_removal(refusal.message)
         raise DataDirectoryError(refusal.message) from refusal
 
     async def _pause(self, seconds: float) -> None:

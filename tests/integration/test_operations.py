@@ -122,6 +122,7 @@ def test_a_node_is_decommissioned_under_load_without_losing_records(cluster: Pro
     assert (ended["state"], ended["done"]) == ("done", len(held)), ended
     assert leaving.process is not None and leaving.process.wait(30) == 4  # its data directory is not used again
     assert "was removed from the cluster" in leaving.log_tail()
+    assert [note.parent for note in leaving.directory.parent.glob("*/data/removed.txt")] == [leaving.directory / "data"]
     wait_until("the members", lambda: [member["node_id"] for member in get(one, "/admin/cluster/members")] == [1, 2, 3])
     settle_leaders(cluster)
     found = [value for partition in range(6) for value in consume(cluster, "orders", sum_of(cluster, partition), partition)]

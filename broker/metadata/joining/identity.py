@@ -15,10 +15,11 @@ from crc32c import crc32c
 
 from chronik._base.errors import DataDirectoryError
 from raft.core.cluster_id import next_recovery
-from wal.filesystem import FileSystem
+from wal.filesystem import FileSystem, parent, write_durably
 from wal.twofold import read_twofold, write_twofold
 
 IDENTITY_FILE = "node.json"
+REMOVED_FILE = "removed.txt"
 FORMAT_VERSION = 1
 
 State = Literal["joining", "joined", "creating", "member", "retired"]
@@ -128,6 +129,10 @@ class IdentityStore:
             before = None
         fields = msgspec.structs.asdict(identity)
         write_twofold(self._fs, self._path, _encode(_File(**fields, saved=before.saved + 1 if before is not None else 1)))
+
+    def note_removal(self, text: str) -> None:
+        """Tell people and start scripts that the cluster has removed this node. The node itself never reads the note."""
+        write_durably(self._fs, f"{parent(self._path)}/{REMOVED_FILE}", f"{text}\n".encode())
 
     def repair(self) -> str:
         """Write both files again if one of them is damaged or missing. Returns the reason, "" if nothing was wrong."""
