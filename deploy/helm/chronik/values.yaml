@@ -1,5 +1,6 @@
 # See docs/operations/kubernetes.md.
-replicas: 3
+replicas:  # default: as many as run now, at first 3
+moveDataOnScaleDown: true  # a pod that a lower `replicas` removes first moves its data away; you need the right to create a Role
 
 image:
   repository: ""  # required: build deploy/Dockerfile, and push it to a registry of yours

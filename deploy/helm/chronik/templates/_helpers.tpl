@@ -12,6 +12,11 @@ app.kubernetes.io/name: chronik
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{/* Whether a pod may read `replicas`, and so learns that it must move its data away. "" if not. */}}
+{{- define "chronik.movesData" -}}
+{{ ternary "true" "" (dig "moveDataOnScaleDown" true .Values.AsMap) }}
+{{- end }}
+
 {{/* A map as lines of TOML. `--set a.b=1` makes nested maps, so those become names with dots again. */}}
 {{- define "chronik.settings" }}
 {{- range $name, $value := .values }}
@@ -31,7 +36,8 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{/* The first three pods are the seeds, so that a further pod restarts none. During a restore all are, because only seeds download a share. */}}
 {{- define "chronik.toml" -}}
 {{- $seeds := list }}
-{{- range until (int (ternary .Values.replicas (min .Values.replicas 3) (not (empty .Values.remote.restoreFrom)))) }}
+{{- $replicas := include "chronik.replicas" . | int }}
+{{- range until (int (ternary $replicas (min $replicas 3) (not (empty .Values.remote.restoreFrom)))) }}
 {{- $seeds = append $seeds (printf "%d@%s-%d.%s:9093" . (include "chronik.name" $) . (include "chronik.domain" $)) }}
 {{- end -}}
 kafka_setup = true
@@ -78,7 +84,7 @@ remote.{{ $name }} = {{ toJson $value }}
 [kafka]
 {{- $kafka := include "chronik.settings" (dict "values" .Values.kafka "prefix" "" "quote" "\"") }}
 {{- if not (contains "\"default.replication.factor\"" $kafka) }}
-"default.replication.factor" = {{ ternary 3 1 (ge (int .Values.replicas) 3) }}
+"default.replication.factor" = {{ ternary 3 1 (ge $replicas 3) }}
 {{- end }}
 {{- $kafka }}
 {{- end }}

@@ -39,13 +39,16 @@ metadata:
     {{- end }}
   annotations:
     checksum/config: {{ include (print .Template.BasePath "/configmap.yaml") . | sha256sum | quote }}
+    {{- if include "chronik.movesData" . }}
+    chronik/moves-data: "true"
+    {{- end }}
     {{- with .Values.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
   serviceAccountName: {{ $name }}
   enableServiceLinks: false
-  terminationGracePeriodSeconds: {{ add $stopWait 60 }}
+  terminationGracePeriodSeconds: {{ add $stopWait 604800 }}  # a pod that leaves gets a week to move its data
   {{- include "chronik.podSettings" . | nindent 2 }}
   {{- if .Values.onePerMachine }}
   affinity:
@@ -137,12 +140,10 @@ spec:
         {{- if .Values.restProxy.enabled }}
         - {name: rest, containerPort: 8082}
         {{- end }}
-      {{- if $stopWait }}
       lifecycle:
         preStop:
           exec:
             command: [python, /etc/chronik/before_stop.py, {{ $name }}-ready.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}, {{ quote $stopWait }}]
-      {{- end }}
       startupProbe:  # a node that waits for the others must not be restarted
         httpGet: {path: /health/live, port: admin}
         periodSeconds: 2

@@ -1,5 +1,38 @@
 {{/* What an upgrade needs to know of the running release. `helm template` cannot look anything up, and gets the result for a new one. */}}
 
+{{/* The number of pods. An upgrade that does not name it keeps it. */}}
+{{- define "chronik.replicas" -}}
+{{ .Values.replicas | default (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "chronik.name" .) | dig "spec" "replicas" 0) | default 3 | int }}
+{{- end }}
+
+{{/* "" unless the pod is ready and not being deleted. */}}
+{{- define "chronik.isServing" -}}
+{{- if not (dig "metadata" "deletionTimestamp" "" .) }}
+{{- range dig "status" "conditions" list . }}
+{{- ternary "true" "" (and (eq .type "Ready") (eq .status "True")) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Refuses to remove a serving pod that could not move its data away. That of a decommissioned node does not serve. */}}
+{{- define "chronik.checkScaleDown" -}}
+{{- $name := include "chronik.name" . }}
+{{- $wanted := include "chronik.replicas" . | int }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- range untilStep $wanted $running 1 }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name .) }}
+{{- if include "chronik.isServing" $pod }}
+{{- $refusal := printf "replicas is %d, which would remove %s-%d with its data" $wanted $name . }}
+{{- $advice := printf "Keep replicas=%d, or first run `kraft-ctl decommission N` for each pod that shall go" $running }}
+{{- if lt $wanted 3 }}
+{{- fail (printf "%s: fewer than three nodes cannot hold three replicas of a partition. %s" $refusal $advice) }}
+{{- else if not (and (include "chronik.movesData" $) (dig "metadata" "annotations" "chronik/moves-data" "" $pod)) }}
+{{- fail (printf "%s: only a pod that was started with moveDataOnScaleDown moves it away. %s" $refusal $advice) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* A quantity such as 20Gi in bytes. */}}
 {{- define "chronik.bytes" -}}
 {{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 }}
@@ -30,7 +63,7 @@
 {{- $first := include "chronik.firstSize" . }}
 {{- $small := list }}
 {{- if lt (include "chronik.bytes" $first | int64) $wanted }}
-{{- range until (int .Values.replicas) }}
+{{- range until (include "chronik.replicas" . | int) }}
 {{- $claim := printf "data-%s-%d" (include "chronik.name" $) . }}
 {{- $size := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim | dig "spec" "resources" "requests" "storage" $first }}
 {{- if lt (include "chronik.bytes" $size | int64) $wanted }}
@@ -48,16 +81,11 @@ That is harmless if only the highest is down, and if there is no majority to los
 {{- $namespace := .root.Release.Namespace }}
 {{- $running := lookup "apps/v1" "StatefulSet" $namespace $name }}
 {{- if and $running (ne (dig "metadata" "annotations" "checksum/pods" "" $running) .checksum) }}
-{{- $count := min $running.spec.replicas .root.Values.replicas }}
+{{- $count := min $running.spec.replicas (include "chronik.replicas" .root) }}
 {{- $down := list }}
 {{- range until (int $count) }}
 {{- $podName := printf "%s-%d" $name . }}
-{{- $pod := lookup "v1" "Pod" $namespace $podName }}
-{{- $isReady := false }}
-{{- range dig "status" "conditions" list $pod }}
-{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
-{{- end }}
-{{- if or (not $isReady) (dig "metadata" "deletionTimestamp" "" $pod) }}
+{{- if not (include "chronik.isServing" (lookup "v1" "Pod" $namespace $podName)) }}
 {{- $down = append $down $podName }}
 {{- end }}
 {{- end }}

@@ -5,7 +5,29 @@ metadata:
   name: {{ $name }}
   labels: {{- include "chronik.labels" . | nindent 4 }}
   annotations: {{ toJson .Values.serviceAccountAnnotations }}
-automountServiceAccountToken: {{ eq .Values.rack.from "node" }}
+automountServiceAccountToken: {{ or (eq .Values.rack.from "node") (include "chronik.movesData" . | eq "true") }}
+{{- if include "chronik.movesData" . }}
+{{- /* They are kept, because a rollback to a chart without them can remove pods, too. */}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}
+  labels: {{- include "chronik.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  labels: {{- include "chronik.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
+{{- end }}
 {{- if eq .Values.rack.from "node" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

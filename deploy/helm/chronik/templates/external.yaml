@@ -1,12 +1,12 @@
 {{- $external := .Values.external }}
 {{- if $external.type }}
-{{- if and (or $external.hosts (eq $external.type "LoadBalancer")) (lt (len $external.hosts) (int .Values.replicas)) }}
+{{- if and (or $external.hosts (eq $external.type "LoadBalancer")) (lt (len $external.hosts) (include "chronik.replicas" . | int)) }}
 {{- fail "clients connect to each pod by a name of its own: list one for each replica in external.hosts" }}
 {{- end }}
 {{- if and $external.sourceRanges (ne $external.type "LoadBalancer") }}
 {{- fail "external.sourceRanges restricts only a LoadBalancer: remove it, and protect the node ports with a firewall" }}
 {{- end }}
-{{- range until (int .Values.replicas) }}
+{{- range until (include "chronik.replicas" . | int) }}
 ---
 apiVersion: v1
 kind: Service

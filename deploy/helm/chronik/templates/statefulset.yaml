@@ -2,6 +2,7 @@
 {{- $pod := include "chronik.pod" . }}
 {{- $strategy := .Values.updateStrategy | default "RollingUpdate" }}
 {{- $checksum := print $strategy $pod | sha256sum }}
+{{- include "chronik.checkScaleDown" . }}
 {{- if eq $strategy "RollingUpdate" }}
 {{- include "chronik.checkRestart" (dict "root" . "checksum" $checksum) }}
 {{- end -}}
@@ -14,7 +15,7 @@ metadata:
     checksum/pods: {{ quote $checksum }}
 spec:
   serviceName: {{ $name }}-nodes
-  replicas: {{ .Values.replicas }}
+  replicas: {{ include "chronik.replicas" . }}
   podManagementPolicy: Parallel  # no node is ready without a majority; upgrades still go one by one
   updateStrategy:
     type: {{ $strategy }}
