@@ -164,9 +164,9 @@ test-compiled: compiled
 test-versions: $(STAMP)
 	$(BIN)/python -m tests.packaging.versions $(or $(VERSIONS),oldest newest)
 
-# Real nodes with what docker-compose.yml and the Helm chart render, the chart against Kubernetes' control plane, and the alerts. Names missing tools.
+# Build the image, and run the compose file in Docker and the Helm chart in pods. Needs root, cgroup v1 and micromamba, or says so. TESTS='-k docker'
 containers: $(STAMP)
-	$(BIN)/python -m pytest -m long -rs tests/containers
+	$(BIN)/python -m tests.containers.run $(TESTS)
 	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py
 
 SUITES := kafka_python java logins consumer_groups streams_groups queues celery_tests mirror registry admin_api applications sql

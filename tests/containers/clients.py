@@ -1,20 +1,17 @@
-"""kcat as a client of the scenes."""
+"""What the tests in Docker and in pods share: their mark, and kcat as a client."""
 
 import json
+import os
 
-from tests.containers.engine import run
+import pytest
 
+from tests.containers import machine
+from tests.containers.programs import run
 
-def exchange(application, inside, outside):
-    """The host writes to each leader, and a container reads it."""
-    for partition in "012":
-        run(["kcat", *outside, "-P", "-t", "orders", "-p", partition], f"record-{partition}\n")
-    check_records(application, inside)
-
-
-def check_records(application, inside):
-    assert sorted(application.run("kcat", *inside, "-C", "-t", "orders", "-e", "-q").split()) == ["record-0", "record-1", "record-2"]
+ON_A_TEST_MACHINE = pytest.mark.skipif(machine.STATE not in os.environ, reason="`make containers` runs it")
+CONSOLE = {"headers": {"Chronik-Console": "1"}, "trust_env": False, "timeout": 60}
+"""The settings of an HTTP client that acts as the console's page."""
 
 
-def advertised(outside):
-    return sorted(broker["name"] for broker in json.loads(run(["kcat", *outside, "-L", "-J"]))["brokers"])
+def advertised(bootstrap):
+    return sorted(broker["name"] for broker in json.loads(run(["kcat", *bootstrap, "-L", "-J", "-m", 30]))["brokers"])

@@ -1,30 +1,28 @@
-"""docker-compose.yml and the Helm chart, rendered by their own tools (`make containers`)."""
+"""What the Helm chart renders, and which values it refuses (`make containers`)."""
 
-import os
+import json
 import shutil
-import subprocess
-import sys
 import tomllib
 
 import pytest
+import yaml
 
-from tests.chaos import namespaces
-from tests.containers.engine import run
-from tests.containers.pods import CHART, render
-from tests.containers.scenes import MINIO, SCENES
+from tests.containers.programs import run
+from tests.containers.release import CHART
 
-MISSING = [tool for tool in ("helm", "docker-compose", "kcat") if not shutil.which(tool)]
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.skipif(bool(MISSING), reason=f"needs {', '.join(MISSING)}")]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")]
 
 
-@pytest.mark.parametrize("scene", SCENES)
-def test_rendered_nodes_serve_the_host_and_other_containers(scene, tmp_path):
-    if reason := namespaces.why_unusable() or (scene == "bucket_helm" and not MINIO and "needs minio"):
-        pytest.skip(reason)
-    if scene == "docker_run" and os.geteuid():
-        pytest.skip("without root, every container looks like one of a rootless engine")
-    done = subprocess.run([sys.executable, "-m", "tests.containers.scenes", scene, str(tmp_path)], check=False)
-    assert done.returncode == 0, "\n".join(f"{log}:\n{log.read_text()[-1500:]}" for log in tmp_path.glob("**/log"))
+def render(values):
+    """The objects of the release `chronik`, by kind and name."""
+    text = run(["helm", "template", "chronik", CHART, "--set", "image.repository=chronik", "-f", "-"], json.dumps(values))
+    return {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(text) if one}
+
+
+def test_without_moving_data_the_chart_needs_no_role_and_pods_get_no_token():
+    objects = render({"moveDataOnScaleDown": False})
+    assert [kind for kind, _ in objects if "Role" in kind] == []
+    assert objects["ServiceAccount", "chronik"]["automountServiceAccountToken"] is False
 
 
 def test_the_chart_passes_helms_linter():
