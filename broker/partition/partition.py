@@ -533,7 +533,7 @@ class Partition:
                 self._appender.append(records, acks, done, verification, waited_ms=self._context.clock.now_ms() - arrived_ms)
                 return
             refusal = AppendResult(produce_error(error, add), message=message)
-            if refusal.error == ErrorCode.NOT_ENOUGH_REPLICAS:
+            if refusal.error in (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.CONCURRENT_TRANSACTIONS):  # the producer retries
                 self.remember_refusal()
             done(refusal)
 

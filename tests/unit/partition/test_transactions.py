@@ -222,15 +222,17 @@ def test_producer_errors_after_a_refused_verification(leader: Verified, said: Er
 
 @pytest.mark.parametrize("waited_ms", [0, 2 * GAP_GRACE_MS])
 @pytest.mark.parametrize("first", [0, 1], ids=["new producer", "known producer"])
-def test_batch_does_not_overtake_one_that_could_not_be_verified(leader: Verified, first: int, waited_ms: int) -> None:
+@pytest.mark.parametrize("said", [ErrorCode.NOT_COORDINATOR, ErrorCode.CONCURRENT_TRANSACTIONS])
+@pytest.mark.parametrize("add", [False, True])
+def test_batch_does_not_overtake_one_that_could_not_be_verified(leader: Verified, add: bool, said: ErrorCode, first: int, waited_ms: int) -> None:
     """librdkafka would report the refused batch as delivered, and commit the transaction without it."""
     if first:
         leader.write(transactional(0))
         leader.mark(True)
-    leader.instant = ErrorCode.NOT_COORDINATOR
-    assert leader.send(transactional(first))[0].error is ErrorCode.NOT_ENOUGH_REPLICAS
+    leader.instant = said
+    assert leader.send(transactional(first), add)[0].error in (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.CONCURRENT_TRANSACTIONS)
     leader.instant = None
-    in_flight = leader.send(transactional(first + 1))
+    in_flight = leader.send(transactional(first + 1), add)
     leader.clock.now += waited_ms
     leader.questions.pop()[1](ErrorCode.NONE, "")
     leader.settle()
