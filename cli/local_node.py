@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import json
 import os
+import socket
+import sys
 import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,7 +22,7 @@ from chronik._base.place import IMAGE_VARIABLE
 if TYPE_CHECKING:
     from broker.config import ListenerConfig, NodeConfig
 
-NOTE, AUTHORITIES = "chronik-node.json", "chronik-node-ca.pem"
+NOTE, AUTHORITIES = ".json", "-ca.pem"
 USUAL_PORT = 9092
 USUAL_MECHANISM = "SCRAM-SHA-512"
 
@@ -41,7 +43,7 @@ def write_note(config: NodeConfig) -> None:
         note["tls_ca"] = _authorities(config, listener)
         if config.admin.registry_port:
             is_secure = config.admin.tls is not None
-            note["registry"] = ("https://" if is_secure else "") + join_address(host if is_secure else "127.0.0.1", config.admin.registry_port)
+            note["registry"] = ("https://" if is_secure else "http://") + join_address(host if is_secure else "127.0.0.1", config.admin.registry_port)
     if config.admin.tls is not None:
         note["nodes_ca"] = config.admin.nodes_ca_file and os.path.abspath(config.admin.nodes_ca_file)
     _write(NOTE, json.dumps(note).encode())
@@ -70,18 +72,28 @@ def _authorities(config: NodeConfig, listener: ListenerConfig) -> str:
     return _write(AUTHORITIES, b"".join(found))
 
 
-def _write(name: str, content: bytes) -> str:
-    path = Path(tempfile.gettempdir(), name)
-    with tempfile.NamedTemporaryFile(prefix=name, delete=False) as unfinished:
+def _path(ending: str) -> Path:
+    """Containers may share their temporary directory."""
+    return Path(tempfile.gettempdir(), f"chronik-node-{socket.gethostname()}{ending}")
+
+
+def _write(ending: str, content: bytes) -> str:
+    path = _path(ending)
+    with tempfile.NamedTemporaryFile(prefix=path.name, delete=False) as unfinished:
         unfinished.write(content)
     return str(Path(unfinished.name).replace(path))
 
 
 def read_note() -> dict[str, str]:
-    """Empty outside the image, and where no node has started. Only the node's user and root can read it."""
-    if os.environ.get(IMAGE_VARIABLE):
-        with suppress(OSError, ValueError):
-            return dict(json.loads(Path(tempfile.gettempdir(), NOTE).read_bytes()))
+    """Empty outside the image, and where no node has started. Only the node's user and root can read it.
+
+    It says where passwords go, so it must belong to this user or to the container's.
+    """
+    if sys.platform != "win32" and os.environ.get(IMAGE_VARIABLE):
+        with suppress(OSError, ValueError), _path(NOTE).open("rb") as file:
+            owner = os.fstat(file.fileno()).st_uid
+            if owner == os.geteuid() or owner == Path("/proc/1").stat().st_uid:
+                return dict(json.load(file))
     return {}
 
 
