@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
 import msgspec
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.config import Config
 from uvicorn.server import ServerState
 
@@ -28,27 +27,51 @@ LARGE_BYTES = 64 << 10
 MEMORY_PER_BYTE = 12
 """A body of JSON takes so much while it is parsed and converted."""
 RETRY_S = 0.05
+UPLOAD_S = 5.0
+"""A client that needs longer to send its body lets the others pass."""
 
 
 class LargeRequests:
-    """Lets requests with large bodies wait, unread, until they fit into the spare memory together. One always runs. Loop thread only."""
+    """Lets requests with large bodies wait, unread, until they fit into the spare memory together. Loop thread only.
+
+    They start in the order of their arrival, and one always runs.
+    """
 
     def __init__(self, memory: Memory) -> None:
         self._memory = memory
-        self._claimed_bytes = 0
+        self._claims: dict[Receive, int] = {}
+        self._queue = asyncio.Lock()
 
-    @asynccontextmanager
-    async def turn(self, scope: Scope) -> AsyncIterator[None]:
+    async def serve(self, app: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
         length = dict(scope.get("headers", ())).get(b"content-length", b"")
         body_bytes = int(length) if length.isdigit() else 0
-        needed_bytes = MEMORY_PER_BYTE * min(body_bytes, REQUEST_BYTES_MAX) if body_bytes >= LARGE_BYTES else 0
-        while needed_bytes and self._claimed_bytes and self._claimed_bytes + needed_bytes > self._memory.spare_bytes():
-            await asyncio.sleep(RETRY_S)
-        self._claimed_bytes += needed_bytes
+        if body_bytes < LARGE_BYTES:
+            await app(scope, receive, send)
+            return
+        needed_bytes = MEMORY_PER_BYTE * min(body_bytes, REQUEST_BYTES_MAX)
+
+        async def receive_in_turn() -> Message:
+            message = await receive()
+            if message["type"] == "http.request" and not message.get("more_body"):
+                too_slow.cancel()
+                await self._claim(receive, needed_bytes)
+            return message
+
+        await self._claim(receive, needed_bytes)
+        too_slow = asyncio.get_running_loop().call_later(UPLOAD_S, self._claims.pop, receive, 0)
         try:
-            yield
+            await app(scope, receive_in_turn, send)
         finally:
-            self._claimed_bytes -= needed_bytes
+            too_slow.cancel()
+            self._claims.pop(receive, 0)
+
+    async def _claim(self, request: Receive, needed_bytes: int) -> None:
+        if request in self._claims:
+            return
+        async with self._queue:
+            while self._claims and sum(self._claims.values()) + needed_bytes > self._memory.spare_bytes():
+                await asyncio.sleep(RETRY_S)
+            self._claims[request] = needed_bytes
 
 
 @cache
@@ -79,8 +102,7 @@ class HttpServer:
         await self._app(scope, receive, send)
 
     async def _in_turn(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async with _large_requests().turn(scope):
-            await self.application(scope, receive, send)
+        await _large_requests().serve(self.application, scope, receive, send)
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
         wrapper = scope["state"].get("connection")

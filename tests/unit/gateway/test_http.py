@@ -36,21 +36,58 @@ async def test_a_connection_without_a_request_is_closed(monkeypatch):
     writer.close()
 
 
-async def test_large_requests_take_turns_while_memory_is_short():
-    memory = SimpleNamespace(spare_bytes=lambda: 0)
-    requests = LargeRequests(memory)
-    large = {"headers": [(b"content-length", b"1000000")]}
+class Upload:
+    """A request whose body arrives with `arrived`, and which is answered with `finish`."""
 
-    async def run(scope):
-        async with requests.turn(scope):
-            pass
+    def __init__(self, requests, size_bytes, arrived=True):
+        self.arrived, self.read, self.finish = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        if arrived:
+            self.arrived.set()
+        scope = {"headers": [(b"content-length", b"%d" % size_bytes)]}
+        self.task = asyncio.ensure_future(requests.serve(self.app, scope, self.receive, None))
 
-    async with requests.turn(large):
-        second = asyncio.ensure_future(run(large))
-        await run({"headers": [(b"content-length", b"1000")]})
-        await asyncio.sleep(0.1)
-        assert not second.done()
-    await second
-    memory.spare_bytes = lambda: 24_000_000
-    async with requests.turn(large):
-        await run(large)
+    async def receive(self):
+        await self.arrived.wait()
+        return {"type": "http.request"}
+
+    async def app(self, scope, receive, send):
+        await receive()
+        self.read.set()
+        await self.finish.wait()
+
+    async def runs(self):
+        await asyncio.wait_for(self.read.wait(), 30)
+
+    async def waits(self):
+        await asyncio.sleep(0.15)
+        assert not self.read.is_set()
+
+    async def end(self):
+        self.finish.set()
+        await asyncio.wait_for(self.task, 30)
+
+
+async def test_large_requests_take_turns_in_order_while_memory_is_short():
+    requests = LargeRequests(SimpleNamespace(spare_bytes=lambda: 24_000_000))
+    first, second, largest, later, small = (Upload(requests, size) for size in (1_000_000, 1_000_000, 9_000_000, 100_000, 1000))
+    await second.runs()
+    await small.end()
+    await first.end()
+    await later.waits()
+    await largest.waits()
+    await second.end()
+    await largest.runs()
+    await later.waits()
+    await largest.end()
+    await later.end()
+
+
+async def test_a_slow_upload_lets_others_pass_and_gets_a_turn_when_it_is_complete(monkeypatch):
+    monkeypatch.setattr("gateway.http.UPLOAD_S", 0.01)
+    requests = LargeRequests(SimpleNamespace(spare_bytes=lambda: 0))
+    slow, other = Upload(requests, 1_000_000, arrived=False), Upload(requests, 1_000_000)
+    await other.runs()
+    slow.arrived.set()
+    await slow.waits()
+    await other.end()
+    await slow.end()
