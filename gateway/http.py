@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -16,6 +17,7 @@ from uvicorn.server import ServerState
 
 from admin_api.tls import certificates
 from broker.config import TlsConfig
+from broker.io.allocator import return_unused
 from broker.io.spare import Memory, this_memory
 from broker.network.tls import Certificates
 
@@ -26,6 +28,8 @@ REQUEST_BYTES_MAX = 64 << 20
 LARGE_BYTES = 64 << 10
 MEMORY_PER_BYTE = 12
 """A body of JSON takes so much while it is parsed and converted."""
+RETURN_BYTES = 1 << 20
+"""After such a body, malloc would keep memory that a query could use."""
 RETRY_S = 0.05
 UPLOAD_S = 5.0
 """A client that needs longer to send its body lets the others pass."""
@@ -64,6 +68,8 @@ class LargeRequests:
         finally:
             too_slow.cancel()
             self._claims.pop(receive, 0)
+            if body_bytes >= RETURN_BYTES:
+                return_unused(os.environ)
 
     async def _claim(self, request: Receive, needed_bytes: int) -> None:
         if request in self._claims:

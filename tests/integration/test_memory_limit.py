@@ -134,6 +134,7 @@ def test_large_requests_to_the_rest_proxy_take_turns(tmp_path):
     with limited(tmp_path, CHRONIK_REST_PROXY_PORT=str(port)) as (cluster, _), ThreadPoolExecutor(12) as threads:
         produce(cluster, "events", [(None, b"{}")])
         assert list(threads.map(post, range(12))) == [200] * 12
+        assert outcome(cluster.nodes[1], "select text from events limit 1").get("rows"), "the gateway has kept the memory"
 
 
 def test_the_gateway_gives_way_before_the_limit_and_comes_back(tmp_path):
