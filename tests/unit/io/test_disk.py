@@ -30,6 +30,6 @@ async def test_stop_waits_for_a_flush_and_the_loop_gets_its_result(error):
     disk, flush, done = NodeDisk(loop), Flush(error), loop.create_future()
     disk.submit_flush(flush, done.set_result)
     disk.stop()
-    assert flush.thread == "wal-flush"
+    assert flush.thread.startswith("wal-flush")
     assert not done.done()
     assert await done is error

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.io.disk import NodeDisk
+from broker.io.disk import PAUSE_S, NodeDisk
 from raft.threads import starting_helper_threads
 
 pytestmark = pytest.mark.skipif(os.sched_getscheduler(0) != os.SCHED_OTHER, reason="the tests run with a scheduling policy of their own")
@@ -68,6 +68,23 @@ async def test_disk_threads_are_helper_threads() -> None:
     await done
     disk.stop()
     assert found == [os.SCHED_BATCH]
+
+
+async def test_only_a_flush_after_a_pause_may_interrupt_other_threads() -> None:
+    loop, clock, found = asyncio.get_running_loop(), SimpleNamespace(now_s=0.0), []
+    disk = NodeDisk(loop, lambda: clock.now_s)
+
+    def write_slowly() -> None:
+        clock.now_s += 10 * PAUSE_S
+        found.append(os.sched_getscheduler(0))
+
+    for pause_s in (2 * PAUSE_S, 0, PAUSE_S / 2, 2 * PAUSE_S):
+        clock.now_s += pause_s
+        done = loop.create_future()
+        disk.submit_flush(SimpleNamespace(run=write_slowly, size_bytes=4096), done.set_result)
+        await done
+    disk.stop()
+    assert found == [os.SCHED_OTHER, os.SCHED_BATCH, os.SCHED_BATCH, os.SCHED_OTHER]
 
 
 def test_the_threads_of_grpc_are_helper_threads() -> None:
