@@ -20,6 +20,7 @@ from benchmarks.ports import free_ports
 from tests.integration.dev import Dev, alive
 from tests.integration.support import consume, make_topic, produce, producer_of
 from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.reports import Reports
 
 
 @pytest.fixture(scope="module")
@@ -74,15 +75,16 @@ def test_a_clean_stop_transfers_leadership_without_a_pause(cluster: ProcessClust
     all_lead(cluster, topic, 6)
     producer = producer_of(cluster, **{"retry.backoff.ms": 20, "retry.backoff.max.ms": 50})
     sent: Counter[int] = Counter()
-    acknowledged: Counter[int] = Counter()
-    errors: list[object] = []
+    reports = Reports()
     stop = threading.Event()
+
+    def acknowledged() -> Counter[int]:
+        return Counter(partition for partition, _, _ in list(reports.delivered))
 
     def load() -> None:
         while not stop.is_set():
             for p in range(6):
-                told = lambda error, _, p=p: errors.append(error) if error else acknowledged.update([p])  # noqa: E731
-                producer.produce(topic, b"x", partition=p, on_delivery=told)
+                producer.produce(topic, b"%d" % sent[p], partition=p, on_delivery=reports)
                 sent[p] += 1
             producer.poll(0.01)
         producer.flush(30)
@@ -90,18 +92,19 @@ def test_a_clean_stop_transfers_leadership_without_a_pause(cluster: ProcessClust
     thread = threading.Thread(target=load)
     thread.start()
     try:
-        wait_until("acknowledgements", lambda: len(acknowledged) == 6)
+        wait_until("acknowledgements", lambda: len(acknowledged()) == 6)
         victim = cluster.nodes[2]
         code = victim.terminate()
         before = dict(sent)
-        wait_until("acknowledgements of later records", lambda: all(acknowledged[p] > before[p] for p in range(6)))
+        wait_until("acknowledgements of later records", lambda: all(acknowledged()[p] > before[p] for p in range(6)))
     finally:
         stop.set()
         thread.join()
-    assert code == 0 and errors == [], victim.log_tail()
+    assert code == 0 and reports.failed == [], victim.log_tail()
     victim.start()
     victim.wait_ready()
     all_lead(cluster, topic, 6)
+    assert reports.problems((p, *one) for p in range(6) for one in enumerate(consume(cluster, topic, sent[p], p))) == []
 
 
 def ends_with(node: NodeProcess, *texts: str) -> None:

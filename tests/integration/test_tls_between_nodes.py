@@ -10,14 +10,15 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from cli.certificates import folder
 from tests.processes import ROOT, ProcessCluster, wait_until
+from tests.reports import Reports
 
 pytestmark = pytest.mark.long
 
 
-def produce(servers, results, stop):
+def produce(servers, reports, stop):
     producer = Producer({"bootstrap.servers": servers, "enable.idempotence": True, "message.timeout.ms": 60_000, "log_level": 0})
     while not stop.wait(0.02):
-        producer.produce("orders", str(len(results)), partition=0, on_delivery=lambda error, _: results.append(error))
+        producer.produce("orders", str(len(reports.delivered)), partition=0, on_delivery=reports)
         producer.flush()
 
 
@@ -30,14 +31,15 @@ def test_a_producer_works_on_in_every_step(tmp_path):
     modes = re.findall(r"^\| \d \| `(\w+)`", (ROOT / "docs/operations/tls-between-nodes.md").read_text(), re.MULTILINE)
     assert modes[-1] == "require"
     folder.create(tmp_path / "tls", ["node1", "node2", "node3"], 1)
-    results, stop = [], threading.Event()
+    reports, stop = Reports(), threading.Event()
+    results = reports.delivered
 
     def wait_for_records():
         wanted = len(results) + 3
         wait_until("acknowledged records", lambda: len(results) >= wanted)
 
     with ProcessCluster(tmp_path) as cluster, ThreadPoolExecutor(1) as pool:
-        producing = pool.submit(produce, cluster.bootstrap, results, stop)
+        producing = pool.submit(produce, cluster.bootstrap, reports, stop)
         try:
             wait_for_records()
             for mode in modes:
@@ -53,10 +55,11 @@ def test_a_producer_works_on_in_every_step(tmp_path):
         finally:
             stop.set()
         producing.result()
-        assert not any(results)
+        assert reports.failed == []
         consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "check", "enable.auto.commit": False})
         consumer.assign([TopicPartition("orders", 0, 0)])
         values = [int(one.value()) for one in consumer.consume(len(results), 60)]
         consumer.close()
         assert values == list(range(len(results)))
+        assert reports.problems((0, offset, b"%d" % value) for offset, value in enumerate(values)) == []
         assert cluster.surprises() == []
