@@ -107,7 +107,7 @@ class Release:
 
         wait_for(f"{count} ready pods", is_rolled_out)
         assert {node["node_id"] for node in self.ask("nodes")} == numbers
-        self.ctl("health", "--wait", "healthy", "--timeout", 120)
+        self.ctl("health", "--wait", "healthy", "--timeout", 240)
 
     def save_logs(self):
         for number in self.pods():

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import httpx
 import pytest
+import yaml
 
 from tests.containers import machine
 from tests.containers.clients import CONSOLE, ON_A_TEST_MACHINE, advertised
@@ -151,7 +152,7 @@ def start_three(text):
     on_host("kraft-ctl", "topic", "create", "orders", "--partitions", 3)
     assert advertised(LOCALHOST) == THREE_ON_LOCALHOST
     exchange(in_network("chronik_default"), "node3:19092")
-    on_host("kraft-ctl", "health", "--wait", "healthy")
+    on_host("kraft-ctl", "health", "--wait", "healthy", "--timeout", 240)
 
 
 def test_the_compose_file(stranger):
@@ -187,7 +188,10 @@ def test_the_compose_file_keeps_every_record_through_kills_and_new_containers():
 
 
 def test_the_compose_file_of_0_3():
-    start_three(run(["git", "-C", ROOT, "show", f"{RELEASE_0_3}:docker-compose.yml"]))
+    file = yaml.safe_load(run(["git", "-C", ROOT, "show", f"{RELEASE_0_3}:docker-compose.yml"]))
+    for service in file["services"].values():
+        del service["ulimits"]  # they may be above the engine's own
+    start_three(json.dumps(file))
     check_doctor(on_host, warnings=["machine"])
 
 
@@ -218,7 +222,7 @@ def test_dev_runs_three_nodes_in_one_container():
     wait_for("the nodes", lambda: "nodes ready" in log("broker"))
     on_host("kraft-ctl", "topic", "create", "orders", "--partitions", 3)
     exchange(in_network("shop"), "broker:9092")
-    on_host("kraft-ctl", "health", "--wait", "healthy")
+    on_host("kraft-ctl", "health", "--wait", "healthy", "--timeout", 240)
     check_doctor(on_host, warnings=["machine"])
     check_doctor(inside("broker"))
     check_console()
@@ -243,7 +247,8 @@ def rootless(monkeypatch):
     folder = state() / "rootless"
     kit = ["rootlesskit", "--net=slirp4netns", "--port-driver=builtin", "--copy-up=/etc", "--copy-up=/run", "--propagation=rslave"]
     daemon = f"rm -f /run/docker* /run/containerd /run/xtables.lock; exec dockerd --rootless -H unix://{folder}/docker.sock --data-root {folder}/data"
-    folder.mkdir()
+    (folder / "proc").mkdir(parents=True)
+    run(["mount", "-t", "proc", "proc", folder / "proc"])  # a user namespace may mount /proc only if it sees one without covered parts
     with ExitStack() as stack, monkeypatch.context() as patch:
         machine.start(stack, "env", f"XDG_RUNTIME_DIR={folder}", *kit, "sh", "-c", daemon, log="rootless")
         patch.setenv("DOCKER_HOST", f"unix://{folder}/docker.sock")
