@@ -7,6 +7,8 @@ from threading import Event, Thread
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from tests.reports import Reports
+
 TOPIC = "counted"
 PARTITIONS = 12
 PATIENCE_S = 120
@@ -14,13 +16,13 @@ PATIENCE_S = 120
 
 
 class Load:
-    """`reports`: the number of the record at each (partition, offset)."""
+    """Each record's value is its number, and the partitions take turns. `log`: what `check` has read."""
 
     def __init__(self, settings, per_second, padding):
         self.settings = {"log_level": 0, **settings}
         self.sent = 0
-        self.reports = {}
-        self.errors = []
+        self.reports = Reports()
+        self.log = []
         self.longest_wait_s = 0.0
         self._per_second = per_second
         self._padding = b" " * padding
@@ -40,18 +42,15 @@ class Load:
         self._producer.flush(PATIENCE_S)
 
     def _note(self, error, message):
-        if error is None:
-            self.reports[message.partition(), message.offset()] = int(message.value())
-            self.longest_wait_s = max(self.longest_wait_s, message.latency() or 0)
-        else:
-            self.errors.append(error)
+        self.reports(error, message)
+        self.longest_wait_s = max(self.longest_wait_s, message.latency() or 0)
 
     def wait_for_progress(self):
         """Until all records that were sent before the call, and one more for each partition, are acknowledged."""
         wanted = set(range(self.sent + PARTITIONS))
         end = time.monotonic() + PATIENCE_S
-        while wanted.difference(list(self.reports.values())):
-            assert time.monotonic() < end and not self.errors, f"records are not acknowledged: {self.errors[:3]}"
+        while wanted.difference(int(value) for _, _, value in list(self.reports.delivered)):
+            assert time.monotonic() < end and not self.reports.failed, f"records are not acknowledged: {self.reports.failed[:3]}"
             time.sleep(0.5)
 
     def stop(self):
@@ -59,27 +58,28 @@ class Load:
         self._thread.join()
 
     def check(self):
-        assert (self.errors[:3], len(self.reports)) == ([], self.sent)
-        assert read_all(self.settings) == self.reports
-        for (partition, offset), number in self.reports.items():
-            assert number == offset * PARTITIONS + partition, "out of order"
+        self.log = read_all(self.settings)
+        assert self.reports.problems(self.log)[:10] == []
+        assert len(self.log) == len(self.reports.delivered) == self.sent
+        for partition, offset, value in self.log:
+            assert int(value) == offset * PARTITIONS + partition, "out of order"
         print(f"{self.sent} records; the slowest waited for {self.longest_wait_s:.1f} s")
 
 
 def read_all(settings):
     consumer = Consumer({**settings, "group.id": "unused", "enable.auto.commit": False, "enable.partition.eof": True})
     consumer.assign([TopicPartition(TOPIC, partition, 0) for partition in range(PARTITIONS)])
-    found, ended = {}, set()
+    found, ended = [], set()
     end = time.monotonic() + PATIENCE_S
     while len(ended) < PARTITIONS:
         assert time.monotonic() < end, f"only the partitions {ended} were read"
         for message in consumer.consume(1000, 1):
             if message.error() is None:
-                found[message.partition(), message.offset()] = int(message.value())
+                found.append((message.partition(), message.offset(), message.value()))
             elif message.error().code() == KafkaError._PARTITION_EOF:
                 ended.add(message.partition())
     consumer.close()
-    return found
+    return sorted(found)
 
 
 @contextmanager

@@ -202,7 +202,7 @@ def test_tls_logins_zones_and_the_gateway(shop, tmp_path):
     assert shop.ctl("console").startswith("https://127.0.0.1:8080/console/#/login?ticket=")
     login = {"security.protocol": "SASL_SSL", "ssl.ca.location": str(authority)}
     login |= {"sasl.mechanism": "SCRAM-SHA-512", "sasl.username": "admin", "sasl.password": "a-long-password"}
-    with counting(OUTSIDE, login):
+    with counting(OUTSIDE, login) as load:
         assert "counted" in shop.execute("env", "CHRONIKCTL_PASSWORD=a-long-password", "kraft-ctl", "topic", "list", "--user", "admin", pod=1)
         with httpx.Client(verify=ssl.create_default_context(cafile=authority), auth=("admin", "a-long-password"), trust_env=False, timeout=60) as web:
             assert web.get(f"https://{shop.service}:8081/subjects").json() == []
@@ -219,7 +219,7 @@ def test_tls_logins_zones_and_the_gateway(shop, tmp_path):
         spread(shop, 4)
         shop.upgrade("replicas=3")
         shop.settle(3)
-    assert read_all({"bootstrap.servers": shop.bootstrap, **login})
+    assert read_all({"bootstrap.servers": shop.bootstrap, **login}) == load.log
 
 
 def test_pods_with_ipv6_listen_on_it(shop):
@@ -275,7 +275,7 @@ def test_a_new_release_restores_the_backup_of_another(shop, tmp_path):
 
         shop.install(values={"remote": remote | {"restoreFrom": remote["url"], "takeOver": True}})
         shop.settle(3)
-        assert read_all({"bootstrap.servers": f"chronik-0.{shop.domain}"}) == load.reports
+        assert read_all({"bootstrap.servers": f"chronik-0.{shop.domain}"}) == load.log
 
 
 def fill(bootstrap, topic, count):
