@@ -1,5 +1,5 @@
 # See docs/operations/kubernetes.md.
-replicas:  # default: as many as run now, at first 3
+replicas:  # default: as many as run now; if none runs, one for each volume claim, and at least 3
 moveDataOnScaleDown: true  # a pod that a lower `replicas` removes first moves its data away; you need the right to create a Role
 
 image:

@@ -2,22 +2,29 @@
 
 import os
 import time
+from collections.abc import Container
 from contextlib import suppress
+from pathlib import Path
 
 from kube_api import ACCOUNT, ask
 from own_node import NUMBER, STATEFUL_SET, NodeError, do_others_stay, kraft_ctl, pod_of, report
 
 POLL_S = 5
 TRIES = 3
+HAS_BEGUN = Path("/var/lib/chronik/leaving")
+"""Tells the next pod on this volume that a removal may still run."""
 
 
 def wanted_pods() -> int | None:
-    """The StatefulSet's `replicas`. None if it is deleted, or cannot be read."""
+    """The StatefulSet's `replicas`. None if it or its namespace is deleted, or cannot be read."""
     if not (ACCOUNT / "token").exists():
         return None
+    namespace = f"namespaces/{os.environ['POD_NAMESPACE']}"
     for _ in range(TRIES):
         with suppress(OSError):
-            found = ask(f"/apis/apps/v1/namespaces/{os.environ['POD_NAMESPACE']}/statefulsets/{STATEFUL_SET}")
+            if "deletionTimestamp" in ask(f"/api/v1/{namespace}")["metadata"]:  # the StatefulSet goes only after the pods
+                return None
+            found = ask(f"/apis/apps/v1/{namespace}/statefulsets/{STATEFUL_SET}")
             return None if "deletionTimestamp" in found["metadata"] else int(found["spec"]["replicas"])
         time.sleep(1)
     return None
@@ -41,9 +48,10 @@ def hand_over_leaderships(brokers: list[int], wanted: int) -> None:
 def advance(wanted: int) -> str:
     """Take the next step, and say what the pod waits for; "" if its node is removed.
 
-    Tasks run one at a time, and the highest pod goes first. Every leaving pod can start its task, because that pod may be down.
+    Tasks run one at a time. Pods that are down go first, because they need the hook of another; then the highest.
     """
-    brokers = [node["node_id"] for node in kraft_ctl("nodes")]
+    is_down = {node["node_id"]: not node["reachable"] for node in kraft_ctl("nodes")}
+    brokers = list(is_down)
     if NUMBER not in map(pod_of, brokers):
         return ""
     if os.environ.get("EXTERNAL_TYPE"):
@@ -51,16 +59,17 @@ def advance(wanted: int) -> str:
     running = [task for task in kraft_ctl("task", "list") if task["state"] == "running" and task["unit"] != "offsets" and task["node_id"] is None]
     if running:
         return f"task {running[0]['id']} runs: {running[0]['what']}"
-    last = max(brokers, key=lambda broker: (pod_of(broker), broker))
-    task = kraft_ctl("decommission", last, "--yes", "--no-wait")
+    leaving = [broker for broker in brokers if pod_of(broker) >= wanted]
+    first = max(leaving, key=lambda broker: (is_down[broker], pod_of(broker), broker))
+    task = kraft_ctl("decommission", first, "--yes", "--no-wait")
     return f"task {task['id']} runs: {task['what']}"
 
 
-def cancel_removals(wanted: int) -> None:
+def cancel_removals(staying: Container[int]) -> None:
     """`replicas` was raised again."""
     for task in kraft_ctl("task", "list"):
         kind, _, broker = task["what"].rpartition(" ")
-        if task["state"] == "running" and kind == "decommission node" and pod_of(int(broker)) < wanted:
+        if task["state"] == "running" and kind == "decommission node" and pod_of(int(broker)) in staying:
             kraft_ctl("task", "cancel", task["id"])
 
 
@@ -69,6 +78,8 @@ def leave(service: str) -> bool:
     wanted = wanted_pods()
     reported = ""
     while wanted is not None and must_leave(wanted):
+        with suppress(OSError):  # a full disk must not stop the move
+            HAS_BEGUN.touch()
         try:
             reason = advance(wanted)
         except NodeError as error:
@@ -84,5 +95,15 @@ def leave(service: str) -> bool:
         wanted = wanted if has_api_failed else latest
     if reported and wanted:
         with suppress(NodeError):  # another pod was quicker
-            cancel_removals(wanted)
+            cancel_removals(range(wanted))
     return False
+
+
+def stay() -> None:
+    """The pod before this one ended during its move, by a crash or a pause, and its number is wanted again."""
+    cancel_removals([NUMBER])
+    HAS_BEGUN.unlink()
+
+
+if __name__ == "__main__":
+    stay()

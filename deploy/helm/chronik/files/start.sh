@@ -24,11 +24,20 @@ if [ -n "${ZONE:-}" ]; then
 elif [ -n "${ZONE+set}" ]; then
     echo "no label topology.kubernetes.io/zone was found, so this node has no rack; see rack.from in the chart's values" >&2
 fi
-# The volume of a removed node serves a new pod of that number. /tmp lasts as long as the pod, so a node that has just been removed does not return.
-if [ -e /var/lib/chronik/data/removed.txt ] && [ ! -e /tmp/pod-has-started ]; then
+# The volume of a removed node serves a new pod of that number. /tmp lasts as long as the pod, so a node that was removed while it served does not return.
+# One that was down learns of its removal only at its next start, and joins at the start after that.
+if [ -e /var/lib/chronik/data/removed.txt ] && [ ! -e /tmp/pod-has-served ]; then
     aside=$(mktemp -d /var/lib/chronik/removed-XXXXXX)
     mv /var/lib/chronik/data* "$aside"
     echo "this node was removed from the cluster, so it joins again without data; its old files in $aside can be deleted" >&2
 fi
-touch /tmp/pod-has-started
+(
+    until curl --silent --fail --noproxy '*' --output /dev/null "http://127.0.0.1:${CHRONIK_ADMIN_PORT:-8080}/health/ready?exclude=disk_full"; do
+        sleep 1
+    done
+    while [ -e /var/lib/chronik/leaving ] && ! python /etc/chronik/leaving.py; do
+        sleep 5
+    done
+    touch /tmp/pod-has-served
+) &
 exec chronik-server start --config /etc/chronik/chronik.toml ${RESTORE_FROM:+--restore-from "$RESTORE_FROM"} ${RESTORE_AT:+--restore-at "$RESTORE_AT"} ${TAKE_OVER:+--take-over} ${ALLOW_PARTIAL:+--allow-partial}

@@ -2,7 +2,18 @@
 
 {{/* The number of pods. An upgrade that does not name it keeps it. */}}
 {{- define "chronik.replicas" -}}
-{{ .Values.replicas | default (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "chronik.name" .) | dig "spec" "replicas" 0) | default 3 | int }}
+{{- $count := .Values.replicas | default (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "chronik.name" .) | dig "spec" "replicas" 0) }}
+{{- if not $count }}
+{{- /* After a pause or an uninstall, any of the claims may hold data. */}}
+{{- $count = 3 }}
+{{- $prefix := printf "data-%s-" (include "chronik.name" .) }}
+{{- range lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" | dig "items" list }}
+{{- if regexMatch (printf "^%s[0-9]+$" $prefix) .metadata.name }}
+{{- $count = max $count (trimPrefix $prefix .metadata.name | add1) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- int $count }}
 {{- end }}
 
 {{/* "" unless the pod is ready and not being deleted. */}}
