@@ -126,6 +126,46 @@ def test_a_pod_whose_data_cannot_move_stays_and_a_removal_can_be_taken_back(shop
         shop.settle(3)
 
 
+def test_a_leaving_pod_that_is_down_is_removed_too_and_can_return(shop):
+    shop.install("--set", "replicas=5")
+    with counting(shop.bootstrap):
+        mend = take_down(shop, 3)
+        wait_for("the others to notice", lambda: not shop.ask("nodes", pod=4)[3]["reachable"])
+        shop.upgrade("replicas=3")
+        shop.settle(3)
+
+        mend()
+        shop.upgrade("replicas=5")  # node 3 has not heard of its removal
+        spread(shop, 5)
+
+
+def test_a_pod_that_crashed_during_its_move_stays_when_its_number_returns(shop):
+    shop.install("--set", "replicas=4")
+    with counting(shop.bootstrap):
+        shop.ctl("config", "set", "broker", "all", "chronik.move.bytes.per.second=1")
+        shop.upgrade("replicas=3")
+        wait_for("the move", lambda: "runs: decommission node 3" in shop.log(3))
+        shop.kill(3)
+        wait_for("the end of the pod", lambda: 3 not in shop.pods())
+        shop.upgrade("replicas=4")
+        shop.settle(4)
+        wait_for("the end of the task", lambda: shop.ask("task", "list")[-1]["state"] == "cancelled")
+
+
+def test_a_new_release_finds_all_old_volumes_and_a_deleted_namespace_holds_no_pod(shop):
+    shop.install("--set", "replicas=4")
+    shop.ctl("topic", "create", "wide", "--replicas", 4)
+    shop.helm("uninstall", "chronik")
+    wait_for("the end of the pods", lambda: not shop.pods())
+    shop.install()
+    shop.settle(4)
+
+    shop.upgrade("replicas=3")
+    wait_for("the reason", lambda: "needs 4 nodes" in shop.log(3))
+    shop.kubectl("delete", "namespace", shop.namespace, "--wait=false")
+    wait_for("the end of the pods", lambda: not shop.pods())
+
+
 def test_pods_are_killed_and_deleted_and_a_volume_is_lost(shop):
     shop.install()
     assert "\n0 problems" in shop.ctl("doctor")

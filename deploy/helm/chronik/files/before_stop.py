@@ -43,7 +43,8 @@ def partitions_at_risk(service: str, has_just_begun: bool) -> list[str]:
     return [f"{one['topic']}/{one['partition']}" for one in kraft_ctl("partitions") if depends_on_this_pod(one, stopping)]
 
 
-def wait(service: str, seconds: float) -> None:
+def wait(service: str, seconds: float) -> bool:
+    """Returns whether this pod had to wait."""
     began = time.monotonic()
     failures = 0
     has_reported = False
@@ -55,18 +56,19 @@ def wait(service: str, seconds: float) -> None:
             failures += 1
             continue
         if not at_risk:
-            return
+            break
         failures = 0
         if not has_reported:
             report(f"This pod stops when the other replicas are in sync, or in {seconds:.0f} s: {at_risk[0]} would lose its majority")
             has_reported = True
         if time.monotonic() >= began + seconds:
             report("stopWaitSeconds has passed, so this pod stops")
-            return
+            break
         time.sleep(POLL_S)
+    return has_reported
 
 
 if __name__ == "__main__":
     service, seconds = sys.argv[1], float(sys.argv[2])
-    if not leave(service) and seconds:
-        wait(service, seconds)
+    if not leave(service) and seconds and wait(service, seconds):
+        leave(service)  # `replicas` may have been lowered meanwhile

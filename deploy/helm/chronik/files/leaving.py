@@ -21,12 +21,15 @@ def wanted_pods() -> int | None:
         return None
     namespace = f"namespaces/{os.environ['POD_NAMESPACE']}"
     for _ in range(TRIES):
-        with suppress(OSError):
+        try:
             if "deletionTimestamp" in ask(f"/api/v1/{namespace}")["metadata"]:  # the StatefulSet goes only after the pods
                 return None
             found = ask(f"/apis/apps/v1/{namespace}/statefulsets/{STATEFUL_SET}")
             return None if "deletionTimestamp" in found["metadata"] else int(found["spec"]["replicas"])
-        time.sleep(1)
+        except OSError as error:
+            reason = str(error)
+            time.sleep(1)
+    report(f"This pod cannot read its StatefulSet, and so does not know whether it must move its data away: {reason}")
     return None
 
 
