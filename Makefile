@@ -130,19 +130,13 @@ test-slow: $(STAMP)
 
 ## Longer tests
 
-RELEASE_CHECKS := test-long test-windows test-random test-compiled test-versions sim-long mutants chaos moves soak power-cuts damage disk-full networks retention commits fuzz
-
-# Everything that CI leaves out, for many hours. It goes on after a failure, and lists what failed. Parts that need root, Java or Go say when they are skipped.
-release-check: $(STAMP)
-	@failed=; for target in $(RELEASE_CHECKS) $(foreach suite,$(SUITES),'conformance SUITE=$(suite)'); do \
-		$(MAKE) $$target || failed="$$failed\n  make $$target"; \
-	done; \
-	if [ -n "$$failed" ]; then printf "FAILED:$$failed\n"; exit 1; fi; \
-	echo "No check has failed. Search the output for SKIPPED to see what could not run here."
+# Everything that CI leaves out, each in a short form. It lists what failed or was skipped. CHECKS='chaos fuzz' selects some.
+release-check: compiled
+	$(BIN)/python -m tests.release_check $(CHECKS)
 
 # Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run.
 test-long: $(STAMP)
-	$(BIN)/python -m pytest -m long
+	$(BIN)/python -m pytest -m long -rfEs
 
 # An ordinary user installs the last commit with Python 3.11, 3.14 and 3.15, and follows the tutorial. It is a part of test-long.
 test-newcomer: $(STAMP)

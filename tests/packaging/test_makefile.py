@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from chronik._packages import CHECKOUT
+from tests import release_check
 
 
 def test_help_lists_each_target_once_in_a_group():
@@ -14,6 +15,23 @@ def test_help_lists_each_target_once_in_a_group():
     targets = set(re.findall(r"^([a-z][a-z-]*):", (CHECKOUT / "Makefile").read_text(), re.MULTILINE))
     assert sorted(target for group in groups.values() for target in group) == sorted(targets)
     assert "cluster" in groups["Use"]
+
+
+def test_the_release_check_goes_on_after_a_failure_and_names_what_failed_or_was_skipped(tmp_path, capsys):
+    (tmp_path / "Makefile").write_text("good:\n\ttest $(SIZE) = 7\nbad:\n\tfalse\nabsent:\n\t@echo SKIPPED: needs java\n")
+    assert release_check.run_all(["bad"], ["absent"], ["good SIZE=7"], tmp_path) == 1
+    summary, skipped, failed = capsys.readouterr().out.splitlines()[-3:]
+    assert summary.startswith("1 of 3 checks failed")
+    assert skipped == "make absent: SKIPPED: needs java"
+    assert failed.startswith("FAILED") and failed.endswith("make bad")
+    assert release_check.run_all([], ["good SIZE=7"], [], tmp_path) == 0
+
+
+def test_each_release_check_is_a_target_that_reads_its_options():
+    text = (CHECKOUT / "Makefile").read_text()
+    for check in (*release_check.COMPUTING, *release_check.WITH_NODES, *release_check.ALONE):
+        recipe = re.search(rf"(?m)^{check.split()[0]}:.*\n((?:\t.*\n)+)", text)[1]
+        assert [option for option in re.findall(r"(\w+)=", check) if f"$({option})" not in recipe] == [], check
 
 
 @pytest.mark.long
