@@ -1,4 +1,4 @@
-"""What the preStop hook knows of its own pod, and how it talks to that pod's node."""
+"""Gives the preStop hook the number of its pod, its node, its neighbours and its log."""
 
 import json
 import os
