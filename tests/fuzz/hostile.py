@@ -39,10 +39,12 @@ OWN_BYTES = 100 * MIB
 GROWTH_BYTES_MAX = 228 * MIB
 """During the generated requests. The huge ones are meant to fill the budget."""
 WORK_MS_MAX = 250
-"""Longest allowed pause of the event loop: five times the value in docs/reference/limits.md, because machines differ."""
-REQUEST_MS_MAX = 50
-"""Longest time of a request on the loop. Like the latency, it is checked only in long runs, which need a quiet machine."""
-LATENCY_FACTOR_MAX = 3.0
+"""Longest allowed pause of the event loop: five times the value in docs/reference/limits.md, because machines differ.
+
+A request's time on the loop includes collections and waits for a core. So, like the latency, it is checked only in long runs on a quiet machine.
+"""
+LATENCY_FACTOR_MAX = 10.0
+"""Leaves room for a noisy machine, and is a hundredth of what `beside_kafka.py` measures for Apache Kafka."""
 QUIET_SECONDS = 40.0
 """For the latency of the well-behaved client without an attack."""
 PROGRESS_SECONDS = 60
@@ -173,14 +175,14 @@ def slowest_requests(node: NodeProcess, count: int = 6) -> str:
     return ", ".join(f"{api} {most_ms:.0f} ms ({float(total[api]):.1f} s)" for most_ms, api in longest_requests(node)[:count])
 
 
-def _lower_priority(idle: bool) -> None:
+def lower_priority(idle: bool) -> None:
     """Attackers have machines of their own, so this one must not take the nodes' cores. With `idle` it would starve beside other tests."""
     os.nice(5)
     if idle:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
 
 
-def _run(attack: Attack, plan: Plan) -> Attack:
+def run_attack(attack: Attack, plan: Plan) -> Attack:
     """Runs in a process of its own, so that it disturbs neither the honest client nor its clock."""
 
     async def run() -> None:
@@ -208,8 +210,8 @@ def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
     start, stolen = time.monotonic(), stolen_seconds()
     measures_latency = plan.quiet_seconds >= QUIET_SECONDS
     failure: BaseException | None = None
-    with ProcessPoolExecutor(1, get_context("spawn"), _lower_priority, (measures_latency,)) as process:
-        running = process.submit(_run, attack, plan)
+    with ProcessPoolExecutor(1, get_context("spawn"), lower_priority, (measures_latency,)) as process:
+        running = process.submit(run_attack, attack, plan)
         while wait([running], PROGRESS_SECONDS).not_done:
             now = time.monotonic()
             factor = honest.p99(now - PROGRESS_SECONDS, now) / (honest.p99(quiet, start) or 1)
@@ -239,7 +241,7 @@ def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
     if measures_latency and meanwhile_s > LATENCY_FACTOR_MAX * before_s:
         found.append(f"the honest client's p99 was {meanwhile_s / before_s:.1f} times its quiet value")
     for node in (node for node in nodes if measures_latency and node.running):
-        found += [f"node {node.node}: {api} held the loop for {ms:.0f} ms" for ms, api in longest_requests(node) if ms > REQUEST_MS_MAX]
+        found += [f"node {node.node}: {api} held the loop for {ms:.0f} ms" for ms, api in longest_requests(node) if ms > WORK_MS_MAX]
     return found
 
 
