@@ -59,7 +59,7 @@ def test_a_worker_hangs_and_then_crashes_while_it_is_drained(tmp_path: Path) -> 
         wait_until("the first moves", lambda: "decommission node 131073: moving" in machine.log.read_text())
         os.kill(last["pid"], signal.SIGKILL)
         wait_until("two workers", lambda: len(machine.workers()) == 2, 300)
-        assert sorted(map(int, Load(as_cluster(machine), 30)._log(topic, 30))) == list(range(30))
+        assert sorted(int(value) for *_, value in Load(as_cluster(machine), 30)._log(topic)) == list(range(30))
 
 
 def test_a_broker_above_its_critical_memory_is_restarted_in_good_order(tmp_path: Path) -> None:
