@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 from benchmarks.processes import ROOT
@@ -27,11 +28,13 @@ def fetch(pom: Path = POM, folder: Path | None = None) -> None:
     folder = folder or JARS
     if folder.is_dir():
         return
-    partial = folder.with_name(folder.name + ".part")
-    shutil.rmtree(partial, ignore_errors=True)
-    command = ["mvn", "-q", "-B", "-f", str(pom), "dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={partial}"]
-    subprocess.run(command, check=True)
-    partial.rename(folder)
+    folder.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=folder.parent) as directory:
+        partial = Path(directory, folder.name)
+        command = ["mvn", "-q", "-B", "-f", str(pom), "dependency:copy-dependencies", "-DincludeScope=runtime", f"-DoutputDirectory={partial}"]
+        subprocess.run(command, check=True)
+        if not folder.is_dir():  # another process may have been faster
+            partial.rename(folder)
 
 
 def java(main_class: str, *arguments: str, options: tuple[str, ...] = ()) -> list[str]:

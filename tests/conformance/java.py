@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarks import jars
 from tests.chaos.small_logs import read_partition
 from tests.conformance import definitions
 from tests.processes import ROOT, ProcessCluster, wait_until
@@ -29,9 +30,7 @@ TOOLS = "org.apache.kafka.tools"
 
 def fetch() -> None:
     """Download the jars, if they are missing."""
-    if not JARS.is_dir():
-        command = ["mvn", "-q", "-B", "-f", str(HERE / "pom.xml"), "dependency:copy-dependencies", "-DincludeScope=runtime"]
-        subprocess.run([*command, f"-DoutputDirectory={JARS}"], check=True)
+    jars.fetch(HERE / "pom.xml", JARS)
 
 
 class Failed(Exception):

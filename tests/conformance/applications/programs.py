@@ -10,6 +10,7 @@ import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from benchmarks.jars import fetch
 from benchmarks.postgres import find_programs
 from tests.conformance.applications import guide
 from tests.processes import EndedError, wait_until
@@ -68,10 +69,7 @@ def install(recipe):
 def _install_connect(script):
     pom = Path(__file__).with_name("connect.xml")
     jars = CACHE / f"connect-{_digest(pom.read_text())}"
-    if not jars.is_dir():
-        command = ["mvn", "-q", "-B", "-f", pom, "dependency:copy-dependencies", "-DincludeScope=runtime"]
-        subprocess.run([*command, f"-DoutputDirectory={jars}.new"], check=True)
-        Path(f"{jars}.new").rename(jars)
+    fetch(pom, jars)
     script.parent.mkdir(parents=True, exist_ok=True)
     script.write_text(CONNECT.format(jars=jars))
     script.chmod(0o755)
