@@ -134,9 +134,9 @@ test-slow: $(STAMP)
 release-check: compiled
 	$(BIN)/python -m tests.release_check $(CHECKS)
 
-# Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run.
+# Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run. TESTS='tests/integration' selects some.
 test-long: $(STAMP)
-	$(BIN)/python -m pytest -m long -rfEs
+	$(BIN)/python -m pytest -m long -rfEs $(TESTS)
 
 # An ordinary user installs the last commit with Python 3.11, 3.14 and 3.15, and follows the tutorial. It is a part of test-long.
 test-newcomer: $(STAMP)
@@ -148,7 +148,7 @@ test-windows: $(STAMP)
 
 # The property tests with new random examples; elsewhere they are seeded.
 test-random: $(STAMP)
-	TEST_EXAMPLES=random $(BIN)/python -m pytest -m 'not long' -n logical tests/property tests/unit
+	TEST_EXAMPLES=random $(BIN)/python -m pytest -m 'hypothesis and not long' -n logical tests/property tests/unit
 
 # The tests of CI on the compiled modules. TESTS='tests/unit tests/property' selects some.
 test-compiled: compiled
@@ -220,9 +220,9 @@ fuzz: $(STAMP)
 # The simulator. SEED=17 repeats one run, SEEDS=200 runs many. WORKLOAD=backup selects one of tests/simulation/workloads.py.
 SIM = $(BIN)/python -m tests.simulation.run $(if $(WORKLOAD),--workload $(WORKLOAD))
 
-# Run the simulator with 200 seeds.
+# Run the simulator with 200 seeds of each workload. FIRST=1000 begins with that seed.
 sim: $(STAMP)
-	$(SIM) $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200))
+	$(SIM) $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),200) --first $(or $(FIRST),0))
 
 # Run the simulator with 1,000 seeds.
 sim-long: $(STAMP)

@@ -1,4 +1,4 @@
-"""The number of random examples or seeds that a test tries. `make test` sets TEST_EXAMPLES=few; everywhere else all run."""
+"""The number of random examples or seeds that a test tries. `make test` and `make release-check` set TEST_EXAMPLES=few; elsewhere all run."""
 
 import os
 from collections.abc import Sequence

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from kombu.exceptions import OperationalError
 
+from tests.examples import some
 from tests.integration.shop.workers import Shop
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -81,7 +82,7 @@ class Model:
         assert set(self.shop.dead_letters()) - self.unsure == self.doomed - self.unsure
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 10))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in some(range(1, 10)))])
 def test_every_accepted_task_runs(kafka_cluster, tmp_path, seed):
     with Shop(kafka_cluster, tmp_path) as shop:
         model = Model(shop, seed)

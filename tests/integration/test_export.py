@@ -20,6 +20,7 @@ from obstore.store import LocalStore, S3Store
 import chronik
 from chronik.testing import Cluster, Schema
 from tests.delta_reader import read_rows
+from tests.examples import some
 
 CTL = [sys.executable, "-P", str(Path(chronik.__file__).with_name("ctl.py"))]
 GUIDE = Path(__file__).parents[2] / "docs/guides/data-in-and-out.md"
@@ -154,7 +155,7 @@ class History:
 @pytest.mark.filterwarnings("ignore::chronik.SqlWarning")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("store", ["directory", "minio"])
-@pytest.mark.parametrize(("seed", "kills"), [(0, 3), *(pytest.param(seed, 12, marks=pytest.mark.long) for seed in range(1, 4))])
+@pytest.mark.parametrize(("seed", "kills"), [(0, 3), *(pytest.param(seed, 12, marks=pytest.mark.long) for seed in some(range(1, 4)))])
 def test_two_exports_that_are_killed_write_each_committed_record_once(node, request, store, seed, kills):
     chance = random.Random(f"{store} {seed}")
     target = Target(f"{store}-{seed}", request.getfixturevalue("minio") if store == "minio" else None)

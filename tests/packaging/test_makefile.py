@@ -31,7 +31,7 @@ def test_each_release_check_is_a_target_that_reads_its_options():
     text = (CHECKOUT / "Makefile").read_text()
     for check in (*release_check.COMPUTING, *release_check.WITH_NODES, *release_check.ALONE):
         recipe = re.search(rf"(?m)^{check.split()[0]}:.*\n((?:\t.*\n)+)", text)[1]
-        assert [option for option in re.findall(r"(\w+)=", check) if f"$({option})" not in recipe] == [], check
+        assert [option for option in re.findall(r"([A-Z]+)=", check) if f"$({option})" not in recipe] == [], check
 
 
 @pytest.mark.long

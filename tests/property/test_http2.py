@@ -166,7 +166,7 @@ def damaged(data, random):
     return bytes(data)
 
 
-@pytest.mark.parametrize("count", [examples(2_000), pytest.param(200_000, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
+@pytest.mark.parametrize("count", [examples(2_000), pytest.param(examples(200_000), marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
 def test_damaged_input_gives_only_our_error_and_the_same_result_in_any_pieces(count):
     talks, errors = [Talk(seed, sizes=(0, 1, 5, 30)).run(25) for seed in range(40)], set()
     for seed in range(count):

@@ -13,6 +13,7 @@ from chronik._kafka.protocol._generated import alter_share_group_offsets as alte
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches
 from chronik._kafka.sharing import Verdict
+from tests.examples import some
 from tests.unit.shares.bench import Bench, Member
 
 LOCK_MS, BACKOFF_MS, DELIVERIES = 8000, 500, 3
@@ -180,7 +181,7 @@ class Model:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", TOPICS)
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 10))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in some(range(1, 10)))])
 def test_every_job_is_accounted_for(kind, seed, monkeypatch):
     monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
     model = Model(kind, seed)
