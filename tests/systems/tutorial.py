@@ -32,7 +32,7 @@ def follow(start, run, afterwards=lambda port: None):
                 wait_for_lines(run, "invoices", number + 1)
             else:
                 output = run(command)
-            assert _without_duration(output) == _without_duration(expected), command
+            assert _without_duration(output) == _without_duration(expected), f"{command}\n{output}"
         afterwards(port)
     finally:
         service.terminate()
