@@ -113,10 +113,6 @@ def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: l
     alone = len(victims) < len(cluster.nodes)
     load.wait_written(time.monotonic())
     stored = read_partition(cluster.bootstrap, KEPT, 1)
-    for node in victims:
-        ballast.fill(node)
-    for node in victims:
-        wait_until(f"node {node.node} to notice that its disk is full", lambda node=node: is_full(node), 120)  # type: ignore[misc]
     found: list[str] = []
 
     def check_reads() -> None:
@@ -126,6 +122,13 @@ def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: l
         for node in victims:
             ballast.fill(node)
 
+    def most_are_full() -> bool:
+        """Then nobody writes, so the last node may keep its last bytes."""
+        squeeze()
+        return sum(map(is_full, victims)) > len(victims) // 2
+
+    wait_until("the nodes to notice that their disks are full", most_are_full, 120)
+    full = [node for node in victims if is_full(node)]
     if alone:
         load.wait_written(time.monotonic())  # the other nodes have taken over
     else:
@@ -144,7 +147,7 @@ def one_outage(cluster: ProcessCluster, load: Load, ballast: Ballast, victims: l
     before = load.acknowledged
     for node in victims:
         said = node.log.read_text(errors="replace")
-        if not re.search(r"disk is full.*MiB", said):
+        if node in full and not re.search(r"disk is full.*MiB", said):
             found.append(f"the log of node {node.node} does not say how much room is missing")
         ballast.free(node)
     freed = time.monotonic()
