@@ -202,9 +202,9 @@ networks: $(STAMP)
 soak: $(STAMP)
 	$(BIN)/python -m tests.integration.programs.run --rounds $(or $(ROUNDS),10)
 
-# Small logs that delete all the time under load, with kill -9: disk use stays below its limit, memory does not grow. SECONDS=1800
+# Small logs that delete all the time under load, with kill -9: disk use stays below its limit, memory does not grow. SECONDS=1800 PLOT=benchmarks/results/retention.png
 retention: $(STAMP)
-	$(BIN)/python -m tests.chaos.retention --seconds $(or $(SECONDS),1800) --retention 200 --kill-every 60 --plot benchmarks/results/retention.png
+	$(BIN)/python -m tests.chaos.retention --seconds $(or $(SECONDS),1800) --retention 200 --kill-every 60 $(if $(PLOT),--plot $(PLOT))
 
 # Many groups commit offsets again and again; then their topic is small, and the next coordinator answers at once. COMMITS=10000000
 commits: $(STAMP)
