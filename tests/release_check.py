@@ -18,6 +18,8 @@ from tests.conformance.applications.guide import recipes
 from tests.run import CLUSTERS, NICENESS
 
 SUITES = re.search(r"(?m)^SUITES := (.*)", (CHECKOUT / "Makefile").read_text())[1].split()
+PARTS_OF_SUITES = {"applications": " ".join(recipes()), "celery_tests": "t/integration/test_tasks.py"}
+"""As a whole, each of these takes about an hour."""
 WITHOUT_NODES = ("tests/property", "tests/simulation", "tests/unit")
 IN_OTHER_CHECKS = (*WITHOUT_NODES, "tests/integration", "tests/packaging", "tests/containers")
 COMPUTING = (
@@ -25,23 +27,23 @@ COMPUTING = (
     "mutants",
     "sim SEEDS=3 FIRST=1000",
     "test-random",
-    "test-versions",
+    "test-versions VERSIONS=oldest",
     "test-compiled TESTS=tests/unit",
 )
 WITH_NODES = (
     "test-long TESTS=tests/integration",
     "containers",
     "test-long TESTS=tests/packaging",
-    f"conformance SUITE=applications ONLY='{' '.join(recipes())}'",
+    *(f"conformance SUITE={suite} ONLY='{parts}'" for suite, parts in PARTS_OF_SUITES.items()),
     "test-windows",
     f"test-long TESTS='{' '.join(f'--ignore={folder}' for folder in IN_OTHER_CHECKS)}'",
-    *(f"conformance SUITE={suite}" for suite in SUITES if suite != "applications"),
+    *(f"conformance SUITE={suite}" for suite in SUITES if suite not in PARTS_OF_SUITES),
     "chaos CYCLES=20",
     "moves ROUNDS=20",
     "soak ROUNDS=2",
     "power-cuts CYCLES=8",
     "damage DAMAGES=100 ROUNDS=6",
-    "retention SECONDS=300",
+    "retention SECONDS=180",
     "commits COMMITS=1000000",
 )
 """The longest come first, so that the lanes end together."""

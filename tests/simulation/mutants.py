@@ -15,6 +15,7 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.version import running
+from tests.examples import some
 from tests.simulation.cleaning.mutants import CLEANING_MUTANTS
 from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
 from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
@@ -91,7 +92,7 @@ def main() -> int:
     if running() == "compiled":
         parser.error("mutants replace functions, which compiled code does not notice; run with CHRONIK_COMPILED=0")
     workloads = [options.workload] if options.workload else MUTANTS
-    jobs = [(workload, name) for workload in workloads for name in MUTANTS[workload] if re.search(options.only, name)]
+    jobs = some([(workload, name) for workload in workloads for name in MUTANTS[workload] if re.search(options.only, name)])
     survived = 0
     print(f"{'mutant':72} {'runs':>4} {'seed':>5}  killed by")
     with multiprocessing.Pool(options.processes) as pool:

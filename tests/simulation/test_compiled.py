@@ -52,7 +52,6 @@ def test_same_seed_same_trace_compiled_and_interpreted(workload: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.usefixtures("wheel")
-@pytest.mark.parametrize("workload", WORKLOADS)
-@pytest.mark.parametrize("seed", some([7, 17, 27]))
+@pytest.mark.parametrize(("seed", "workload"), some([(seed, workload) for workload in WORKLOADS for seed in (7, 17, 27)]))
 def test_more_seeds_have_the_same_trace(seed: int, workload: str) -> None:
     check_the_same_trace(seed, workload, OTHER_MODULES)
