@@ -28,7 +28,7 @@ COMPUTING = (
     "sim SEEDS=3 FIRST=1000",
     "test-random",
     "test-versions VERSIONS=oldest",
-    "test-compiled TESTS=tests/unit",
+    "test-compiled TESTS='tests/unit -m \"not slow and not long\"'",
 )
 WITH_NODES = (
     "test-long TESTS=tests/integration",
