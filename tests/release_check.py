@@ -19,7 +19,7 @@ from tests.run import CLUSTERS, NICENESS
 
 SUITES = re.search(r"(?m)^SUITES := (.*)", (CHECKOUT / "Makefile").read_text())[1].split()
 PARTS_OF_SUITES = {"applications": " ".join(recipes()), "celery_tests": "t/integration/test_tasks.py"}
-"""As a whole, each of these takes about an hour."""
+"""As a whole, each of these takes over half an hour."""
 WITHOUT_NODES = ("tests/property", "tests/simulation", "tests/unit")
 IN_OTHER_CHECKS = (*WITHOUT_NODES, "tests/integration", "tests/packaging", "tests/containers")
 COMPUTING = (
