@@ -18,6 +18,8 @@ from gateway.node import Refused
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), pytest.mark.skipif(extra.missing() is not None, reason="needs the extra sql")]
 NO_TOPICS = SimpleNamespace(topics=list, close=None)
+ENDLESS = "select count(*) from range(1e15::bigint) where hash(range) = 9"
+"""DuckDB answers at once if it can prove a condition false, such as `range % 7 = 9`."""
 
 
 def outcome(text, sandboxed=True, **limits):
@@ -51,7 +53,7 @@ def test_a_rare_field_is_found_when_all_records_are_sampled():
 
 
 def test_a_query_ends_at_its_limit_of_time():
-    assert outcome("select count(*) from range(1e15::bigint) where range % 7 = 9", seconds=1).message == "the query was stopped after 1 seconds"
+    assert outcome(ENDLESS, seconds=3).message == "the query was stopped after 3 seconds"
 
 
 @pytest.mark.parametrize(
@@ -71,7 +73,7 @@ def test_a_query_gets_only_the_spare_memory():
 
 def test_a_running_query_gives_way_when_the_broker_needs_the_memory():
     memory = SimpleNamespace(spare_bytes=lambda: -1 if query._has_begun else 1 << 40)
-    order = Order("select count(*) from range(1e15::bigint) where range % 7 = 9", "UTC", Limits(), True)
+    order = Order(ENDLESS, "UTC", Limits(), True)
     query = Query(order, lambda: nullcontext(NO_TOPICS), memory)
     assert "all that this node can spare now" in query.run().message
 

@@ -30,7 +30,7 @@ LARGEST = (1 << 63) - 1
 SET = ("OMP_NUM_THREADS", "ARROW_DEFAULT_MEMORY_POOL", "TZ")
 TOKEN = "secret-token"
 OPERATOR = {"Authorization": f"Bearer {TOKEN}"}
-ENDLESS = 'select count(*) from "shop.orders", range(1e15::bigint) where range % 7 = _offset + 9'
+ENDLESS = 'select count(*) from "shop.orders", range(1e15::bigint) where hash(range) = _offset'
 AVRO = {
     "type": "record",
     "name": "Payment",

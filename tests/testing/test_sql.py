@@ -170,7 +170,7 @@ def test_the_prompt_survives_errors_and_ctrl_c_and_keeps_a_history(node, tmp_pat
         expect("sql> ")
         expect("did you mean sql.prompt?", "from sql.promt;\n")
         expect("sql> ")
-        expect("reading", "select count(*) from sql.prompt, range(1e15::bigint) r where r.range % 7 = n;\n")
+        expect("reading", "select count(*) from sql.prompt, range(1e15::bigint) r where hash(r.range) = n;\n")
         process.send_signal(signal.SIGINT)
         expect("sql> ")
         expect(" ... ", "select n + 22\n")
