@@ -24,6 +24,8 @@ from functools import cache
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, NoReturn
 
+from chronik._echoes import Echoes
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -256,9 +258,10 @@ if sys.platform == "win32":
         waking.setblocking(False)
         signal.set_wakeup_fd(waking.detach())
         loop.add_reader(woken, woken.recv, 64)
+        echoes = Echoes()
 
         def handle(number: int, _frame: object) -> None:
-            if not loop.is_closed():
+            if echoes.is_new_request() and not loop.is_closed():
                 loop.call_soon_threadsafe(callback, signal.Signals(number).name)
 
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK):
@@ -347,8 +350,14 @@ else:
 
     def on_stop_signals(loop: asyncio.AbstractEventLoop, callback: Callable[[str], None]) -> None:
         """Call `callback` on the loop with the name of each signal that asks this process to stop."""
+        echoes = Echoes()
+
+        def handle(name: str) -> None:
+            if echoes.is_new_request():
+                callback(name)
+
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, callback, number.name)
+            loop.add_signal_handler(number, handle, number.name)
 
     def lower_priority(pid: int, niceness: int) -> None:
         """Make a process nicer than this one."""

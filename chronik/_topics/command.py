@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import Any, NoReturn
 
+from chronik._echoes import Echoes
 from chronik._topics.arguments import parse, without_reload
 from chronik._topics.errors import TopicError
 from chronik._topics.handlers import Handler, declared, handlers_of
@@ -92,6 +93,7 @@ class _Signals:
 
     def __init__(self) -> None:
         self.received: set[int] = set()
+        self._echoes = Echoes()
         self._before = {number: signal.signal(number, self._receive) for number in STOP_SIGNALS}
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._restore)
@@ -102,6 +104,8 @@ class _Signals:
             signal.signal(number, handler)
 
     def _receive(self, number: int, _frame: object) -> None:
+        if not self._echoes.is_new_request():
+            return
         if number in self.received:
             os._exit(FAILED)
         self.received.add(number)

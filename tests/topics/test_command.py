@@ -1,12 +1,16 @@
 """`chronik run` as a process."""
 
+import os
+import shutil
 import signal
 import subprocess
+import time
 
 import psutil
 import pytest
 
 import chronik
+from chronik._echoes import ECHO_S
 from tests.topics.support import CHRONIK, PATIENCE_S, environment, reasons, started, wait_for_text
 
 SHOP = """
@@ -64,11 +68,24 @@ def test_a_second_signal_stops_at_once_and_the_value_comes_again(kafka, folder):
         wait_for_text(kafka, folder / "log", "began long")
         process.terminate()
         wait_for_text(kafka, folder / "log", "Waiting for")
+        time.sleep(ECHO_S)
         process.terminate()
         assert process.wait(PATIENCE_S) == 1
     seen = []
     kafka.run(jobs.handler(group="workers")(seen.append))
     assert seen == ["long"]
+
+
+@pytest.mark.skipif(shutil.which("timeout") is None, reason="needs the command timeout")
+def test_a_signal_that_a_wrapper_passes_on_is_not_a_second_one(kafka, folder):
+    jobs.send("long")
+    with started(folder, kafka.celery_url(), "timeout", "300", *CHRONIK, "run", "shop") as wrapper:
+        wait_for_text(kafka, folder / "log", "began long")
+        os.killpg(wrapper.pid, signal.SIGTERM)
+        wait_for_text(kafka, folder / "log", "Waiting for")
+        (folder / "go").touch()
+        assert wrapper.wait(PATIENCE_S) == 0
+    assert "did long" in (folder / "log").read_text()
 
 
 def test_a_value_that_kills_its_process_ends_as_a_dead_letter(kafka, folder):

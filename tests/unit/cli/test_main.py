@@ -214,9 +214,10 @@ async def test_sigterm_shuts_the_node_down(settings):
     assert stopped == [1]
 
 
-@pytest.mark.parametrize(("worker", "expected"), [(None, [Exit.INTERRUPTED]), (0, [])])
-async def test_a_second_sigterm_ends_a_node_at_once_but_not_a_worker(settings, monkeypatch, worker, expected):
+@pytest.mark.parametrize(("worker", "echo_s", "expected"), [(None, 0, [Exit.INTERRUPTED]), (0, 0, []), (None, 60, [])])
+async def test_a_second_sigterm_ends_a_node_at_once_but_not_a_worker_and_not_as_an_echo(settings, monkeypatch, worker, echo_s, expected):
     exits, handlers = [], {}
+    monkeypatch.setattr("chronik._echoes.ECHO_S", echo_s)
     monkeypatch.setattr(os, "_exit", exits.append)
     monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda number, handler, _: handlers.update({number: handler}))
 
