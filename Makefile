@@ -130,7 +130,7 @@ test-slow: $(STAMP)
 
 ## Longer tests
 
-# Everything that CI leaves out, each in a short form. It lists what failed or was skipped. CHECKS='chaos fuzz' selects some.
+# The longer tests, each in a short form. It lists what failed or was skipped. CHECKS='chaos fuzz' selects some.
 release-check: compiled
 	$(BIN)/python -m tests.release_check $(CHECKS)
 

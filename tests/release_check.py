@@ -1,16 +1,20 @@
-"""`python -m tests.release_check [WORD…]`: everything that CI leaves out (`make release-check`). Words select the checks that contain one.
+"""`python -m tests.release_check [WORD…]`: the longer tests, which CI leaves out (`make release-check`). Words select the checks that contain one.
 
 Each check is a target of the Makefile, in a short form. Several with real nodes run at a time, and those that compute run beside them with a
 lower priority. Those with limits of time run last, alone. It goes on after a failure, and ends with a list of what failed or was skipped.
+The exit code is 0 only if each check has passed, and none has left out a part for lack of a tool.
 """
 
 import os
 import re
 import shlex
+import signal
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import NamedTuple
 
 from chronik._packages import CHECKOUT, VARIABLE
@@ -49,60 +53,99 @@ WITH_NODES = (
 """The longest come first, so that the lanes end together."""
 ALONE = ("disk-full SECONDS=30", "networks ROUNDS=16", "fuzz REQUESTS=50000 FRAMES=10000")
 LOG_NAME_MAX = 60
-SKIP = re.compile(r"(?m)^SKIPPED\b.*")
+CHECK_S_MAX = 150 * 60
+"""About twice the longest check."""
+CLEAN_UP_S = 30
+POLL_S = 0.2
+SKIP = re.compile(r"(?m)^SKIPPED\b(?!.*only of sources).*")
+SKIP_OF_PYTEST = "SKIPPED ["
+OF_THE_CALLER = ("MAKEFLAGS", "SEED", "WORKLOAD", "ONLY", "TESTS", "PLOT", "PYTEST_ADDOPTS")
+"""These variables would change what a check covers."""
 
 
 class Outcome(NamedTuple):
+    """`code`: None if the check was ended, or has not begun."""
+
     check: str
-    has_passed: bool
+    code: int | None
     seconds: float
     skips: list[str]
 
+    @property
+    def verdict(self):
+        if self.code is None:
+            return "STOPPED"
+        if self.code:
+            return "FAILED"
+        lacks_a_part = any(not line.startswith(SKIP_OF_PYTEST) for line in self.skips)
+        return "PARTIAL" if lacks_a_part else "passed"
+
     def __str__(self):
-        return f"{'passed' if self.has_passed else 'FAILED'} {self.seconds / 60:5.1f} min  make {self.check}"
+        return f"{self.verdict:7} {self.seconds / 60:5.1f} min  make {self.check}"
 
 
-def run(check, folder, is_computing=False):
+def run(check, folder, stopping, is_computing=False):
     """Real nodes run compiled, as in the image. Mutants cannot replace parts of compiled modules."""
+    if stopping.is_set():
+        return Outcome(check, None, 0, [])
     log = folder / "build/release-check" / (re.sub(r"\W+", "-", check).strip("-")[:LOG_NAME_MAX] + ".log")
     log.parent.mkdir(parents=True, exist_ok=True)
     command = ["nice", "-n", str(NICENESS if is_computing else 0), "make", *shlex.split(check)]
-    environment = os.environ | {"TEST_EXAMPLES": "few", VARIABLE: "0" if is_computing else "auto"}
+    environment = {name: value for name, value in os.environ.items() if name not in OF_THE_CALLER}
+    environment |= {"TEST_EXAMPLES": "few", VARIABLE: "0" if is_computing else "auto"}
     began = time.monotonic()
     with log.open("wb") as file:
-        done = subprocess.run(command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, check=False)
-    outcome = Outcome(check, done.returncode == 0, time.monotonic() - began, SKIP.findall(log.read_text(errors="replace")))
+        process = subprocess.Popen(command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, process_group=0)
+    while process.poll() is None and time.monotonic() - began < CHECK_S_MAX and not stopping.is_set():
+        time.sleep(POLL_S)
+    code = process.returncode
+    if code is None:
+        end_group(process)
+    outcome = Outcome(check, code, time.monotonic() - began, SKIP.findall(log.read_text(errors="replace")))
     print(outcome, flush=True)
     return outcome
 
 
-def run_all(computing, with_nodes, alone, folder=CHECKOUT):
-    """Returns the exit code."""
+def end_group(process):
+    """SIGTERM lets a check remove its nodes and mounts."""
+    os.killpg(process.pid, signal.SIGTERM)
+    end_s = time.monotonic() + CLEAN_UP_S
+    with suppress(ProcessLookupError):  # all have ended
+        while time.monotonic() < end_s:
+            process.poll()
+            os.killpg(process.pid, 0)
+            time.sleep(POLL_S)
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def run_all(computing, with_nodes, alone, stopping, folder=CHECKOUT):
+    """Returns the exit code. The event `stopping` ends the checks that run, and no further one starts."""
     began = time.monotonic()
     with ThreadPoolExecutor(CLUSTERS) as lanes, ThreadPoolExecutor(1) as beside:
-        running = [lanes.submit(run, check, folder) for check in with_nodes]
-        running += [beside.submit(run, check, folder, is_computing=True) for check in computing]
-        try:
-            outcomes = [one.result() for one in running]
-        finally:
-            for one in running:
-                one.cancel()  # after Ctrl-C, no further check starts
-    outcomes += [run(check, folder) for check in alone]
-    failed = [outcome for outcome in outcomes if not outcome.has_passed]
-    print(f"\n{len(failed)} of {len(outcomes)} checks failed, in {(time.monotonic() - began) / 60:.0f} minutes. The logs are in build/release-check.")
+        running = [lanes.submit(run, check, folder, stopping) for check in with_nodes]
+        running += [beside.submit(run, check, folder, stopping, is_computing=True) for check in computing]
+        outcomes = [one.result() for one in running]
+    outcomes += [run(check, folder, stopping) for check in alone]
+    others = [outcome for outcome in outcomes if outcome.verdict != "passed"]
+    minutes = (time.monotonic() - began) / 60
+    print(f"\n{len(outcomes) - len(others)} of {len(outcomes)} checks passed, in {minutes:.0f} minutes. The logs are in build/release-check.")
     for outcome in outcomes:
         for line in outcome.skips:
             print(f"make {outcome.check}: {line}")
-    for outcome in failed:
+    for outcome in others:
         print(outcome)
-    return 1 if failed else 0
+    return 1 if others else 0
 
 
 def main(words):
     lanes = [[check for check in lane if not words or any(word in check for word in words)] for lane in (COMPUTING, WITH_NODES, ALONE)]
     if unknown := [word for word in words if not any(word in check for lane in lanes for check in lane)]:
         sys.exit(f"no check is named {unknown[0]}; choose from: {', '.join((*COMPUTING, *WITH_NODES, *ALONE))}")
-    return run_all(*lanes)
+    stopping = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda *_: stopping.set())
+    return run_all(*lanes, stopping)
 
 
 if __name__ == "__main__":

@@ -205,7 +205,7 @@ def main() -> int:
     parser.add_argument("--dir", type=Path, help="parent of the temporary directory with the disks: 2.5 GB")
     options = parser.parse_args()
     if reason := why_unusable():
-        print(f"no real disks: {reason}")
+        print(f"SKIPPED: real disks: {reason}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))  # so that no node and no mount is left behind
     with tempfile.TemporaryDirectory(prefix="chronik-full-", dir=options.dir) as directory:
         return 1 if run(Path(directory), options.seconds, not reason) else 0

@@ -231,7 +231,7 @@ def main() -> int:
     options = parser.parse_args()
     kinds = tuple(options.kinds.split(","))
     if reason := "--proxies" if options.proxies else namespaces.why_unusable():
-        print(f"using proxies instead of namespaces ({reason}); the kind 'gone' is skipped, because they cannot cut off clients")
+        print(f"SKIPPED: the kind 'gone'. Proxies stand in for namespaces ({reason}), and cannot cut off clients")
         kinds = tuple(kind for kind in kinds if kind != "gone")
         if not kinds:
             return 0

@@ -82,6 +82,7 @@ def run(name, broker, redis, scratch, arguments):
         "REDIS_PORT": str(port),
     }
     report = CACHE / f"celery-with-{name}.xml"
+    report.unlink(missing_ok=True)  # pytest writes none if it cannot start
     command = [python, "-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", "--timeout=300", f"--junitxml={report}"]
     command += ["-p", "celery.contrib.pytest", "--ignore=t/integration/test_backend.py"]  # that needs Azure
     command += [f"--deselect={test}" for test in LEFT_OUT]

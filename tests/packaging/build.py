@@ -12,6 +12,8 @@ import sys
 import tarfile
 import tempfile
 import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from shutil import rmtree
 
@@ -29,13 +31,17 @@ def clean_environment(**more: str) -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "CHRONIK_", "VIRTUAL_ENV"))} | more
 
 
-def build_sources(folder: Path) -> Path:
-    """Build the source distribution in the empty `folder`, and return its path.
-
-    Builds take turns, because setuptools assembles each in the same directory of the checkout, and then deletes that.
-    """
+@contextmanager
+def turn_to_build() -> Iterator[None]:
+    """For a source distribution: setuptools assembles each in the same directory of the checkout, and then deletes that."""
     with open(CHECKOUT / "setup.py", "rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def build_sources(folder: Path) -> Path:
+    """Build the source distribution in the empty `folder`, and return its path."""
+    with turn_to_build():
         subprocess.run([sys.executable, "-c", _SOURCE, folder], cwd=CHECKOUT, env=clean_environment(), stdout=subprocess.DEVNULL, check=True)
     return next(folder.glob("*.tar.gz"))
 

@@ -16,6 +16,7 @@ from packaging.requirements import Requirement
 import chronik
 from chronik._packages import CHECKOUT
 from tests.packaging import conda
+from tests.packaging.build import turn_to_build
 from tests.packaging.newest import PROJECT, PYTHONS
 
 WORKFLOW = CHECKOUT / ".github/workflows/ci.yml"
@@ -40,7 +41,8 @@ def test_the_workflow_tests_each_python_of_the_metadata():
 @pytest.mark.timeout(900)
 def test_make_wheels_builds_a_source_distribution_and_a_pure_wheel(tmp_path):
     (tmp_path / "chronik-0.1.0.tar.gz").touch()
-    subprocess.run([sys.executable, "-m", "tools.wheels", "--pure", "--output", tmp_path], cwd=CHECKOUT, check=True)
+    with turn_to_build():
+        subprocess.run([sys.executable, "-m", "tools.wheels", "--pure", "--output", tmp_path], cwd=CHECKOUT, check=True)
     name = f"chronik-{chronik.__version__}"
     assert sorted(os.listdir(tmp_path)) == [f"{name}-py3-none-any.whl", f"{name}.tar.gz"]
     with tarfile.open(tmp_path / f"{name}.tar.gz") as source:

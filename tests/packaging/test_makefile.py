@@ -2,7 +2,11 @@
 
 import re
 import subprocess
+from contextlib import suppress
+from threading import Event
+from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from chronik._packages import CHECKOUT
@@ -17,21 +21,48 @@ def test_help_lists_each_target_once_in_a_group():
     assert "cluster" in groups["Use"]
 
 
-def test_the_release_check_goes_on_after_a_failure_and_names_what_failed_or_was_skipped(tmp_path, capsys):
-    (tmp_path / "Makefile").write_text("good:\n\ttest $(SIZE) = 7\nbad:\n\tfalse\nabsent:\n\t@echo SKIPPED: needs java\n")
-    assert release_check.run_all(["bad"], ["absent"], ["good SIZE=7"], tmp_path) == 1
-    summary, skipped, failed = capsys.readouterr().out.splitlines()[-3:]
-    assert summary.startswith("1 of 3 checks failed")
-    assert skipped == "make absent: SKIPPED: needs java"
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(release_check, "CLEAN_UP_S", 5)
+    recipes = {
+        "good": "test $(SIZE)$(SEED) = 7; echo 'SKIPPED [1] a.py: it is for Windows'",
+        "bad": "false",
+        "absent": "@echo SKIPPED: needs java",
+        "hanging": "sleep 300 & echo $$! > new; mv new pid; wait",
+    }
+    (tmp_path / "Makefile").write_text("".join(f"{target}:\n\t{recipe}\n" for target, recipe in recipes.items()))
+    return tmp_path
+
+
+def test_the_release_check_goes_on_after_a_failure_and_names_what_failed_or_was_skipped(folder, capsys):
+    assert release_check.run_all(["bad"], ["absent"], ["good SIZE=7"], Event(), folder) == 1
+    summary, *skips, partial, failed = capsys.readouterr().out.splitlines()[-5:]
+    assert summary.startswith("1 of 3 checks passed")
+    assert skips == ["make absent: SKIPPED: needs java", "make good SIZE=7: SKIPPED [1] a.py: it is for Windows"]
+    assert partial.startswith("PARTIAL") and partial.endswith("make absent")
     assert failed.startswith("FAILED") and failed.endswith("make bad")
-    assert release_check.run_all([], ["good SIZE=7"], [], tmp_path) == 0
 
 
-def test_each_release_check_is_a_target_that_reads_its_options():
-    text = (CHECKOUT / "Makefile").read_text()
-    for check in (*release_check.COMPUTING, *release_check.WITH_NODES, *release_check.ALONE):
-        recipe = re.search(rf"(?m)^{check.split()[0]}:.*\n((?:\t.*\n)+)", text)[1]
-        assert [option for option in re.findall(r"([A-Z]+)=", check) if f"$({option})" not in recipe] == [], check
+@pytest.mark.parametrize(("check", "code"), [("good SIZE=7", 0), ("bad", 1), ("absent", 1)])
+def test_the_release_check_exits_with_0_only_if_all_ran_whatever_its_caller_has_set(folder, monkeypatch, check, code):
+    monkeypatch.setenv("SEED", "1")
+    monkeypatch.setenv("MAKEFLAGS", "i")
+    assert release_check.run_all([], [check], [], Event(), folder) == code
+
+
+def test_a_check_that_hangs_is_ended_and_the_others_still_run(folder, monkeypatch, capsys):
+    monkeypatch.setattr(release_check, "CHECK_S_MAX", 0)
+    assert release_check.run_all([], ["hanging"], ["bad"], Event(), folder) == 1
+    assert "STOPPED" in capsys.readouterr().out
+    assert (folder / "build/release-check/bad.log").exists()
+
+
+def test_a_release_check_that_is_stopped_leaves_no_process_and_starts_no_further_check(folder):
+    once_it_hangs = SimpleNamespace(is_set=(folder / "pid").exists)
+    assert release_check.run_all([], ["hanging"], ["bad"], once_it_hangs, folder) == 1
+    assert not (folder / "build/release-check/bad.log").exists()
+    with suppress(psutil.NoSuchProcess):
+        assert psutil.Process(int((folder / "pid").read_text())).status() == psutil.STATUS_ZOMBIE
 
 
 @pytest.mark.long

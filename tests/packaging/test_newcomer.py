@@ -19,6 +19,7 @@ from benchmarks.ports import free_base
 from chronik._packages import CHECKOUT
 from tests.needs import lacking
 from tests.packaging import conda
+from tests.packaging.build import turn_to_build
 from tests.systems import tutorial
 from tools import wheels
 
@@ -42,7 +43,8 @@ def python(request):
 @pytest.fixture(scope="module")
 def pure_wheel(tmp_path_factory):
     folder = tmp_path_factory.mktemp("dist")
-    source = wheels.build(CHECKOUT, "sdist", sys.executable, folder)
+    with turn_to_build():
+        source = wheels.build(CHECKOUT, "sdist", sys.executable, folder)
     return str(wheels.build(source, "wheel", sys.executable, folder))
 
 

@@ -67,7 +67,7 @@ def checks():
 
 def outcome(check, missing):
     if missing:
-        return f"SKIPPED: needs {', '.join(missing)}"
+        return f"SKIPPED: it needs {', '.join(missing)}"
     try:
         with TemporaryDirectory() as folder:
             return f"passed: {check(Path(folder))}"
@@ -86,7 +86,7 @@ def main():
     outcomes = []
     for name in names:
         outcomes.append(outcome(*known[name]))
-        print(f"{name}: {outcomes[-1]}", flush=True)
+        print(f"{outcomes[-1]} ({name})", flush=True)
     return 1 if "FAILED" in outcomes else 0
 
 
