@@ -26,7 +26,7 @@ from chronik._kafka.protocol._generated.metadata import MetadataRequest, Metadat
 from tests.fuzz.crowd import crowd
 from tests.fuzz.heavy import LARGE, RECOMPRESSED, attack_heavily
 from tests.fuzz.honest import PARTITIONS, Honest
-from tests.fuzz.sessions import Attack, Session
+from tests.fuzz.sessions import FIRST_PATIENT, Attack, Session
 from tests.fuzz.values import HONEST, INTERNAL, SCRATCH, STABLE
 from tests.integration.support import make_topic
 from tests.processes import NodeProcess, ProcessCluster, wait_until
@@ -45,6 +45,10 @@ A request's time on the loop includes collections and waits for a core. So, like
 """
 LATENCY_FACTOR_MAX = 10.0
 """Leaves room for a noisy machine, and is a hundredth of what `beside_kafka.py` measures for Apache Kafka."""
+PATIENT_SHARE = 0.25
+"""Patient clients send so many requests for each one of the flood."""
+ANSWERED_SHARE_MIN = 0.5
+"""Of those. The others wait for records or members, or close their connection."""
 QUIET_SECONDS = 40.0
 """For the latency of the well-behaved client without an attack."""
 PROGRESS_SECONDS = 60
@@ -196,8 +200,14 @@ def run_attack(attack: Attack, plan: Plan) -> Attack:
     return attack
 
 
+def without_flood(attack: Attack, plan: Plan) -> tuple[Attack, Plan]:
+    """A node serves a flood slowly, so most of its clients leave before their requests reach a handler. Those of this attack wait for that."""
+    patient = Attack(attack.ports, attack.seed, attack.ids, FIRST_PATIENT + attack.first)
+    return patient, plan._replace(requests=int(plan.requests * PATIENT_SHARE), connections=plan.connections // 2, crowd=0)
+
+
 def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
-    """Attack a prepared cluster, with generated requests and then with huge ones. Returns all problems; [] if there are none."""
+    """Attack a prepared cluster, with a flood of generated requests, more of them one by one, and huge ones. Returns all problems."""
     honest = Honest(cluster.bootstrap)
     honest.start()
     wait_until("the group of the well-behaved client", lambda: honest.consumed)
@@ -219,25 +229,31 @@ def hostile(cluster: ProcessCluster, attack: Attack, plan: Plan) -> list[str]:
         attack = running.result()
         end = time.monotonic()
         shares = [100 * (cpu_seconds(node) - before) / (end - start) for node, before in zip(nodes, used, strict=True) if node.running]
+        patient = process.submit(run_attack, *without_flood(attack, plan)).result()
+        attack.sessions.extend(patient.sessions)
         found = watch.growth()
+        heavy = time.monotonic()
         if all(node.running for node in nodes):
             failure = process.submit(attack_heavily, nodes[0].node, nodes[0].kafka, plan.wave_seconds).exception()
     honest.stop()
     print(f"{attack.sent} requests in {end - start:.0f} s, seed {attack.seed}: {dict(attack.outcomes)}")
     print(f"  CPU of the nodes: {', '.join(f'{share:.0f} %' for share in shares)}; of the attack: {100 * attack.cpu_seconds / (end - start):.0f} %")
+    print(f"  then {patient.sent} requests one by one in {heavy - end:.0f} s, of which {patient.answered} were answered")
     print(f"  CPU time taken by the host: {stolen_seconds() - stolen:.1f} s")
     for node in nodes:
         if node.running:
             print(f"  node {node.node}: {handled(node)} requests handled; longest time on the event loop (total): {slowest_requests(node)}")
     before_s, meanwhile_s = honest.p99(quiet, start), honest.p99(start, end)
     print(f"  honest p99: {1000 * before_s:.1f} ms before, {1000 * meanwhile_s:.1f} ms meanwhile")
-    print(f"  honest p99 beside huge requests: {1000 * honest.p99(end, time.monotonic()):.1f} ms")
+    print(f"  honest p99 beside huge requests: {1000 * honest.p99(heavy, time.monotonic()):.1f} ms")
     print(f"  a new honest client waited for {honest.slowest_start_s:.1f} s at most")
     found += [*watch.findings(attack), *honest.findings()]
     if failure is not None:
         found.append(f"the huge requests were broken off: {failure!r}")
     if attack.sent < plan.requests and end - start < plan.seconds:
         found.append(f"only {attack.sent} of {plan.requests} requests were sent")
+    if measures_latency and patient.answered <= ANSWERED_SHARE_MIN * patient.sent:
+        found.append(f"only {patient.answered} of {patient.sent} patient requests were answered, so few may have reached a handler")
     if measures_latency and meanwhile_s > LATENCY_FACTOR_MAX * before_s:
         found.append(f"the honest client's p99 was {meanwhile_s / before_s:.1f} times its quiet value")
     for node in (node for node in nodes if measures_latency and node.running):

@@ -40,6 +40,9 @@ STORIES: Final = (
 REQUESTS_MAX: Final = 40
 ANSWER_SECONDS: Final = 0.02
 STORY_SECONDS: Final = 0.3
+PATIENCE_SECONDS: Final = 1.0
+FIRST_PATIENT: Final = 1_000_000_000
+"""The sessions from this number on are patient."""
 MEMBER_ID_MAX: Final = 1_000
 CPU_SHARE: Final = 0.5
 """Share of one core that the attack uses. It must not take the CPU from nodes on the same machine: attackers usually have their own."""
@@ -48,7 +51,7 @@ KEPT: Final = 3_000
 
 
 class Session:
-    """The requests of one connection."""
+    """The requests of one client. Only a patient one takes further connections for them."""
 
     def __init__(self, seed: int, number: int, ids: dict[str, bytes]) -> None:
         self.rng = Random(f"{seed}/{number}")
@@ -56,9 +59,15 @@ class Session:
         self.made = 0  # requests so far
         self.known = Known(ids, self.rng.choice(GROUPS), self.rng.choice(TRANSACTIONS))
         self.size = self.rng.randint(1, REQUESTS_MAX)
-        self.manner = self.rng.choice((polite, polite, polite, at_once, at_once, half, deaf))
+        self.manner = patient if number >= FIRST_PATIENT else self.rng.choice((polite, polite, polite, at_once, at_once, half, deaf))
         self.keys = self.rng.choice(THEMES)
-        self.story: Sequence[int] = self.rng.choice(STORIES) if self.manner is polite and self.rng.random() < 0.7 else ()
+        self.story: Sequence[int] = self.rng.choice(STORIES) if self.manner in (polite, patient) and self.rng.random() < 0.7 else ()
+        self.unsent = self.requests()
+        self.answered = 0
+
+    @property
+    def wants_to_go_on(self) -> bool:
+        return self.manner is patient and self.made < len(self.story) + self.size
 
     def requests(self) -> Iterator[Typed]:
         for key in self.story:
@@ -88,7 +97,7 @@ class Session:
 async def polite(session: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Send one request after the other. A late response is read later."""
     waiting: dict[int, Typed] = {}
-    for correlation, request in enumerate(session.requests()):
+    for correlation, request in enumerate(session.unsent):
         writer.write(request.frame(correlation))
         await writer.drain()
         waiting[correlation] = request
@@ -102,9 +111,23 @@ async def polite(session: Session, reader: asyncio.StreamReader, writer: asyncio
                     session.learn(answered, answer)
 
 
+async def patient(session: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Wait for each response. Returns early if one does not come, because the node would not look at the requests behind it."""
+    for correlation, request in enumerate(session.unsent):
+        writer.write(request.frame(correlation))
+        try:
+            async with asyncio.timeout(PATIENCE_SECONDS):
+                await writer.drain()
+                head = await reader.readexactly(4)
+        except TimeoutError:
+            return
+        session.learn(request, await reader.readexactly(struct.unpack(">i", head)[0]))
+        session.answered += 1
+
+
 async def at_once(session: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Send all requests in one write, then read responses."""
-    writer.write(b"".join(request.frame(number) for number, request in enumerate(session.requests())))
+    writer.write(b"".join(request.frame(number) for number, request in enumerate(session.unsent)))
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(10 * ANSWER_SECONDS):
             while await reader.read(1 << 20):
@@ -113,7 +136,7 @@ async def at_once(session: Session, reader: asyncio.StreamReader, writer: asynci
 
 async def half(session: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Close the connection in the middle of the last request."""
-    data = b"".join(request.frame(number) for number, request in enumerate(session.requests()))
+    data = b"".join(request.frame(number) for number, request in enumerate(session.unsent))
     writer.write(data[: -session.rng.randint(1, min(len(data) - 1, 200))])
     await asyncio.sleep(ANSWER_SECONDS)
 
@@ -121,7 +144,7 @@ async def half(session: Session, reader: asyncio.StreamReader, writer: asyncio.S
 async def deaf(session: Session, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Send requests without reading responses, until the socket's buffer is full."""
     writer.transport.pause_reading()  # type: ignore[attr-defined]
-    writer.write(b"".join(request.frame(number) for number, request in enumerate(session.requests())))
+    writer.write(b"".join(request.frame(number) for number, request in enumerate(session.unsent)))
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(10 * ANSWER_SECONDS):
             await writer.drain()
@@ -138,6 +161,8 @@ class Attack:
         self.seed = seed
         self.ids = ids
         self.sent = 0
+        self.answered = 0  # only patient sessions count them
+        self.first = first
         self._next = first
         self.cpu_share = cpu_share
         self.cpu_seconds = 0.0
@@ -161,6 +186,13 @@ class Attack:
             await self.one(session)
 
     async def one(self, session: Session) -> None:
+        await self._connect(session)
+        while session.wants_to_go_on:
+            await self._connect(session)
+        self.sent += session.made
+        self.answered += session.answered
+
+    async def _connect(self, session: Session) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", self.ports[session.number % len(self.ports)])
         self.sessions.append((writer.get_extra_info("sockname")[1], session.number))
         name = session.manner.__name__
@@ -170,7 +202,6 @@ class Attack:
         except (ConnectionError, asyncio.IncompleteReadError):
             self.outcomes[f"{name}: closed by the node"] += 1
         finally:
-            self.sent += session.made
             writer.transport.abort()
 
     def session_of(self, port: int) -> int:
