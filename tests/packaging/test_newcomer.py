@@ -17,6 +17,7 @@ import pytest
 from benchmarks.install import GIT, newcomer
 from benchmarks.ports import free_base
 from chronik._packages import CHECKOUT
+from tests.examples import some
 from tests.needs import lacking
 from tests.packaging import conda
 from tests.packaging.build import turn_to_build
@@ -24,12 +25,14 @@ from tests.systems import tutorial
 from tools import wheels
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1800)]
+PYTHONS = ["3.11", "3.14", "3.15"]
+INSTALLATIONS = [*((python, "wheel", "uv") for python in PYTHONS), *((python, "git", "pip") for python in some(PYTHONS[::-1]))]
 PAGE = tutorial.PAGE
 (LIBRARIES,) = re.findall(r"^pip install ~/chronik (.*)$", PAGE, re.MULTILINE)
 (LATER_LIBRARIES,) = re.findall(r"^pip install (duckdb.*)$", PAGE, re.MULTILINE)
 
 
-@pytest.fixture(scope="module", params=["3.11", "3.14", "3.15"])
+@pytest.fixture(scope="module", params=PYTHONS)
 def python(request):
     """In a folder that every user may read."""
     with tempfile.TemporaryDirectory() as folder:
@@ -66,7 +69,7 @@ def follow_the_tutorial(user):
         assert "To compile them" not in log
 
 
-@pytest.mark.parametrize(("source", "installer"), [("wheel", "uv"), ("git", "pip")])
+@pytest.mark.parametrize(("python", "source", "installer"), INSTALLATIONS, indirect=["python"])
 def test_the_tutorial_works(python, source, installer, request, capsys):
     account = pwd.getpwnam("nobody") if os.geteuid() == 0 else None
     with newcomer(account) as user:

@@ -16,6 +16,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 import chronik
 from chronik._topics.outbox.lease import LEASE_S
+from tests.examples import some
 from tests.topics.support import CHRONIK, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -129,7 +130,7 @@ def read_uncommitted(kafka, name):
     return found
 
 
-@pytest.mark.parametrize(("seed", "repeats"), [(1, 1), pytest.param(2, 5, marks=pytest.mark.long), pytest.param(3, 5, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("seed", "repeats"), [(1, 1), *(pytest.param(seed, 5, marks=pytest.mark.long) for seed in some((2, 3)))])
 def test_the_topics_equal_the_committed_rows(kafka_cluster, postgres, shop, tmp_path, seed, repeats):
     shop.execute(f"create table counters as select generate_series(0, {KEYS - 1}) as key, 0 as last")
     shop.execute("create table committed (topic text, key int, number int)")
