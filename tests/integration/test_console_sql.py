@@ -251,6 +251,7 @@ def test_a_link_shows_its_query_but_does_not_run_it(console):
 
 
 def test_a_running_query_is_confined_has_no_keys_and_ends_when_it_is_stopped(console, node):
+    wait_until("the end of earlier queries", lambda: not processes_of(node, "console-query"), 30)
     run(console, ENDLESS)
     console.sees("of about 120 records")
     console.photograph("sql running")
@@ -269,6 +270,7 @@ def test_a_running_query_is_confined_has_no_keys_and_ends_when_it_is_stopped(con
 
 
 def test_a_query_ends_with_its_gateway_and_the_page_says_so(console, node):
+    wait_until("the end of earlier queries", lambda: not processes_of(node, "console-query"), 30)
     run(console, ENDLESS)
     console.sees("of about 120 records")
     (child,) = processes_of(node, "console-query")
