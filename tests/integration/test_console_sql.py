@@ -30,7 +30,8 @@ LARGEST = (1 << 63) - 1
 SET = ("OMP_NUM_THREADS", "ARROW_DEFAULT_MEMORY_POOL", "TZ")
 TOKEN = "secret-token"
 OPERATOR = {"Authorization": f"Bearer {TOKEN}"}
-ENDLESS = 'select count(*) from "shop.orders", range(1e15::bigint) where hash(range) = _offset'
+ENDLESS = 'select count(*) from "shop.orders", range(1e15::bigint) where _offset = hash(range)'
+"""It must not end with a name: the editor would complete that, and look up the columns with a second query."""
 AVRO = {
     "type": "record",
     "name": "Payment",
