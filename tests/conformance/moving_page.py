@@ -4,7 +4,7 @@ from itertools import count
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from chronik._kafka.client.administration import share_groups, topics
+from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.integration.pages import Runner
 from tests.processes import ROOT, wait_until
@@ -38,6 +38,8 @@ class Application:
         consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": GROUPS[topic], "auto.offset.reset": "earliest", "enable.auto.commit": False})
         consumer.assign([TopicPartition(topic, 0)])
         messages = [consumer.poll(PATIENCE_S) for _ in range(wanted)]
+        errors = [one.error() for one in messages if one is not None and one.error()]
+        assert not errors, errors
         self.read[topic] += [one.value() for one in messages]
         consumer.commit(messages[-1], asynchronous=False)
         consumer.close()
@@ -75,6 +77,9 @@ def run_page(source, target, directory, rewrite=False):
         topics.create(old, "orders", 3, 1, {"unclean.leader.election.enable": "true"})
         topics.create(old, "payments", 1, 1, {})
         topics.create(old, "_schemas", 1, 1, {"cleanup.policy": "compact"})
+        # A new Kafka names a coordinator before that is ready. librdkafka then gives up a partition that was assigned to it by hand.
+        for group in GROUPS.values():
+            assert groups.committed(old, group) == {}
         application.run(source, *GROUPS)
         topics.change_settings(old, "group", "packers", {"share.auto.offset.reset": "earliest"})
         share_groups.reset(old, "packers", {("orders", 0): 5})
