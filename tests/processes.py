@@ -131,10 +131,10 @@ class NodeProcess:
         except (AssertionError, EndedError) as error:
             raise AssertionError(f"{error}\n--- log of node {self.node}:\n{self.log_tail()}") from None
 
-    def get(self, path: str) -> tuple[int, str]:
+    def get(self, path: str, seconds: float = 5) -> tuple[int, str]:
         """GET from the admin API: (status, body)."""
         try:
-            with urllib.request.urlopen(f"http://{self.host}:{self.admin}{path}", timeout=5) as answer:
+            with urllib.request.urlopen(f"http://{self.host}:{self.admin}{path}", timeout=seconds) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()

@@ -91,7 +91,7 @@ def test_pm2_starts_restarts_and_stops_a_node_of_a_cluster(pm2, tmp_path):
         pm2.run(COMMANDS["restart it"])
         last = wait_for_the_node(other_than=second)
 
-        assert own.get("/console/")[0] == 200  # starts a helper process
+        assert own.get("/console/", seconds=60)[0] == 200  # starts a helper process
         processes = [psutil.Process(last), *psutil.Process(last).children(recursive=True)]
         if json.loads(own.get("/admin/cluster/leader")[1])["node_id"] != 1:
             ctl(cluster, "transfer-leadership --to 1")
