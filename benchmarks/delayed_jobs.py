@@ -24,10 +24,10 @@ from benchmarks.systems.base import StartError, System, wait_until
 from benchmarks.systems.chronik import Chronik
 from broker.partition.runs import Run
 from broker.partition.shares import Change, ShareCommand, ShareLog
-from broker.shares.holds import HOLD_HEADER
 from broker.shares.ledger import Ledger
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.holds import HOLD_HEADER
 
 DAY_MS = 86_400_000
 SAMPLES = 300

@@ -1,4 +1,7 @@
-"""AlterShareGroupOffsets (key 91), version 0: let an empty share group begin again at given offsets. Creates the group if it is missing."""
+"""AlterShareGroupOffsets (key 91), version 0: let an empty share group begin again at given offsets. Creates the group if it is missing.
+
+With a tagged field of Chronik, it cancels single jobs or makes them due instead, also while members work.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,9 @@ from broker.serving.groups import with_group_kinds
 from broker.serving.permissions import GROUP_MEMBER, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
-from chronik._kafka.errors import ErrorCode
+from broker.serving.shares import readable_topic
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.jobs import JobAction
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponsePartition as PartitionResult
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponseTopic as TopicResult
@@ -22,6 +27,8 @@ async def handle(services: Services, request: Request, body: AlterShareGroupOffs
     check_ids(body.group_id)
     if (raising_level := with_group_kinds(services, lambda: None)) is not None:
         await raising_level
+    if body.job_changes:
+        return await _change_jobs(services, request, body)
     response = AlterShareGroupOffsetsResponse()
     topics: dict[str, TopicImage] = {}
     offsets: dict[GroupId, int] = {}
@@ -43,6 +50,18 @@ async def handle(services: Services, request: Request, body: AlterShareGroupOffs
     for partition_id, result in pending:
         result.error_code, result.error_message = found[partition_id].error, found[partition_id].message or None
     return response
+
+
+async def _change_jobs(services: Services, request: Request, body: AlterShareGroupOffsetsRequest) -> AlterShareGroupOffsetsResponse:
+    change, *others = body.job_changes
+    if others or body.topics or change.action not in list(JobAction):
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"A request for jobs has one action ({', '.join(JobAction)}), and sets no offsets.")
+    topic = readable_topic(services, request, change.topic_name)
+    if topic.topic_id != change.topic_id:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, "The topic was deleted and created again; list its jobs again.")
+    spans = [(one.first_offset, one.last_offset + 1) for one in change.offsets]
+    touched = await services.broker.shares.jobs.touch(body.group_id, topic, change.partition_index, JobAction(change.action), spans)
+    return AlterShareGroupOffsetsResponse(changed_jobs=touched.jobs, running_jobs=touched.running)
 
 
 def on_error(body: AlterShareGroupOffsetsRequest, code: int, message: str) -> AlterShareGroupOffsetsResponse:

@@ -1,11 +1,13 @@
 """DescribeShareGroupOffsets (key 90), versions 0-1: the first unfinished offset of share groups in each partition; -1 if it is not known yet.
 
-v1 lag (KIP-1226). Sent to the coordinator, which asks the leaders of the partitions.
+v1 lag (KIP-1226). Sent to the coordinator, which asks the leaders of the partitions. A tagged field of Chronik asks for single jobs.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
+
+import msgspec
 
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.network.request import Request
@@ -15,9 +17,11 @@ from broker.serving.groups import coordinator
 from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
+from broker.serving.shares import readable_topic
 from broker.shares.jobs import Position
 from broker.shares.unread import topics_by_named_group, topics_of, with_unread
-from chronik._kafka.errors import KafkaError
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.jobs import JobQuery
 from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse
 from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequestGroup as AskedGroup
 from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsResponseGroup as GroupResult
@@ -42,10 +46,21 @@ async def handle(services: Services, request: Request, body: DescribeShareGroupO
             found = coordinator(services, asked.group_id).managed.groups.get(asked.group_id)
             question = _Question(asked.group_id, found if isinstance(found, ShareGroup) else None, body.include_due)
             result.topics = [await _topic(services, rights, question, *wanted) for wanted in _wanted(services, rights, asked, question.group)]
+            if asked.job_query:
+                result.job_answer = await _jobs(services, request, asked)
         except KafkaError as error:
             result.error_code, result.error_message = error.code, error.message or None
         response.groups.append(result)
     return response
+
+
+async def _jobs(services: Services, request: Request, asked: AskedGroup) -> bytes:
+    try:
+        query = msgspec.msgpack.decode(asked.job_query, type=JobQuery)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"The query for jobs cannot be read: {error}") from None
+    topic = readable_topic(services, request, query.topic)
+    return msgspec.msgpack.encode(await services.broker.shares.jobs.query(asked.group_id, topic, query))
 
 
 def _wanted(services: Services, rights: Rights | None, asked: AskedGroup, group: ShareGroup | None) -> list[tuple[str, list[int]]]:

@@ -1,29 +1,44 @@
-"""Unfinished records of a share group, in pages of plain numbers. A run takes 26 bytes, and a change touches one page. Pure."""
+"""Unfinished records of a share group, in pages of plain numbers. A run takes 34 bytes, and a change touches one page. Pure."""
 
 from __future__ import annotations
 
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from itertools import compress as selected
 from itertools import islice
 from operator import not_
+from typing import NamedTuple
 
 import msgspec
 
 from chronik._base.errors import DamageError
+from chronik._kafka.jobs import JobState, exception_of
 from chronik._kafka.records.compression import CompressionError, compress, decompress
 
 PAGE_RUNS = 512
 NEVER = (1 << 63) - 1
 """The time that a page holds for a run with a cause."""
 _TYPES, _RUN_BYTES, _ZSTD = "qqqH", 26, 4
+_FAILURE_BITS = 0xF3FF
+"""Of a mark: the deliveries and the cause."""
+_NO_TIME = range(0)
+_PAIR = b"\x92"
+"""The first byte of a stored page that has failures. It is a pair of frames in msgpack; any other page is one frame."""
+_shared = lru_cache(maxsize=1024)(str)
+"""Returns an equal text that was seen lately, so that a million runs with the same failure keep it once."""
+
+Tally = Counter[tuple[JobState, str]]
+"""Records by their state and exception."""
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Unfinished records from `first` to before `stop`. `deliveries`: those that have failed. `due_ms`: wall time before which they are not
-    delivered. `cause`: why they wait for the dead-letter topic, 0 if they do not. `ending`: a `chronik._kafka.sharing.Ending`."""
+    delivered. `cause`: why they wait for the dead-letter topic, 0 if they do not. `ending`: a `chronik._kafka.sharing.Ending`.
+    `failure`: the exception of the last failed attempt, in one line."""
 
     first: int
     stop: int
@@ -31,9 +46,25 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     due_ms: int = 0
     cause: int = 0
     ending: int = 0
+    failure: str = ""
 
     def part(self, first: int, stop: int) -> Run:
-        return Run(first, stop, self.deliveries, self.due_ms, self.cause, self.ending)
+        return Run(first, stop, self.deliveries, self.due_ms, self.cause, self.ending, self.failure)
+
+    def due_at(self, due_ms: int) -> Run:
+        return msgspec.structs.replace(self, due_ms=due_ms)
+
+    def state(self, wall_ms: int) -> JobState:
+        """Unless a member holds it."""
+        if self.cause:
+            return JobState.DYING
+        if self.has_failed:
+            return JobState.RETRYING
+        return JobState.DELAYED if self.due_ms > wall_ms else JobState.WAITING
+
+    @property
+    def has_failed(self) -> bool:
+        return bool(self.deliveries or self.failure or self.cause)
 
     @property
     def was_delivered(self) -> bool:
@@ -45,6 +76,15 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return not self.cause and (not self.due_ms or self.was_delivered)
 
 
+class Section(NamedTuple):
+    """One page, for a reader who may pass it over. It has offsets from `first` to before `stop`."""
+
+    first: int
+    stop: int
+    tally: Tally
+    runs: Iterator[Run]
+
+
 def _mark(run: Run) -> int:
     """The 16 bits of a page for the small fields of a run. Before level 11, the upper six are 0."""
     high, low = divmod(run.deliveries, 256)
@@ -54,13 +94,16 @@ def _mark(run: Run) -> int:
 class _Page:
     """Runs in the order of their offsets. `dead`: records with a cause. `parked`: those with neither cause nor time.
 
-    `packed`: the stored form, empty after a change.
+    `packed`: the stored form, empty after a change. `tally_holds`: the wall times at which `_tally` is right, none after a change.
     """
 
-    __slots__ = ("columns", "dead", "firsts", "lengths", "marks", "packed", "parked", "times")
+    __slots__ = ("_tally", "columns", "dead", "failures", "firsts", "lengths", "marks", "packed", "parked", "tally_holds", "times")
 
-    def __init__(self, columns: list[array[int]], packed: bytes = b"") -> None:
+    def __init__(self, columns: list[array[int]], failures: list[str], packed: bytes = b"") -> None:
         self.columns = columns
+        self.failures = failures
+        self.tally_holds = _NO_TIME
+        self._tally: Tally = Counter()
         self.firsts, self.lengths, self.times, self.marks = columns
         self.packed = packed
         self.dead = sum(selected(self.lengths, map(NEVER.__eq__, self.times))) if NEVER in self.times else 0
@@ -73,23 +116,52 @@ class _Page:
         first, mark = self.firsts[place], self.marks[place]
         deliveries = 256 * (mark >> 12) + (mark & 0xFF)
         cause = mark >> 8 & 3
-        return Run(first, first + self.lengths[place], deliveries, 0 if cause else self.times[place], cause, mark >> 10 & 3)
+        return Run(first, first + self.lengths[place], deliveries, 0 if cause else self.times[place], cause, mark >> 10 & 3, self.failures[place])
+
+    def part(self, places: slice) -> _Page:
+        return _Page([column[places] for column in self.columns], self.failures[places])
+
+    def joined(self, later: _Page) -> _Page:
+        return _Page([low + high for low, high in zip(self.columns, later.columns, strict=True)], self.failures + later.failures)
+
+    def failed_records(self) -> int:
+        if not any(self.failures):
+            return sum(selected(self.lengths, map(_FAILURE_BITS.__and__, self.marks))) if any(self.marks) else 0
+        return sum(selected(self.lengths, map(any, zip(self.failures, map(_FAILURE_BITS.__and__, self.marks), strict=True))))
+
+    def tally(self, wall_ms: int) -> Tally:
+        """It takes one step for each kind of run, not for each run."""
+        if wall_ms in self.tally_holds:
+            return self._tally
+        self._tally = Counter()
+        kinds = Counter(zip(self.marks, self.failures, map(wall_ms.__lt__, self.times), self.lengths, strict=True))
+        for (mark, failure, is_later, length), count in kinds.items():
+            example = Run(0, length, mark & _FAILURE_BITS, NEVER if is_later else 0, mark >> 8 & 3, failure=failure)
+            self._tally[example.state(wall_ms), exception_of(failure)] += count * length
+        self.tally_holds = range(wall_ms, min(filter(wall_ms.__lt__, self.times), default=NEVER))
+        return self._tally
 
     def pack(self) -> bytes:
         if not self.packed:
             self.packed = bytes(compress(_ZSTD, b"".join(map(_little_endian, self.columns))))
+            if any(self.failures):
+                self.packed = msgspec.msgpack.encode((self.packed, bytes(compress(_ZSTD, msgspec.msgpack.encode(self.failures)))))
         return self.packed
 
     @staticmethod
     def unpack(packed: bytes) -> _Page:
         try:
-            data = bytes(decompress(_ZSTD, packed, 1 << 20))
-        except CompressionError as cause:
+            numbers, texts = msgspec.msgpack.decode(packed, type=tuple[bytes, bytes]) if packed.startswith(_PAIR) else (packed, b"")
+            data = bytes(decompress(_ZSTD, numbers, 1 << 20))
+            failures = [""] * (len(data) // _RUN_BYTES)
+            if texts:
+                failures = list(map(_shared, msgspec.msgpack.decode(decompress(_ZSTD, texts, 1 << 20), type=list[str])))
+        except (CompressionError, msgspec.MsgspecError) as cause:
             raise DamageError(f"a page of a share group cannot be decoded: {cause}") from cause
-        if not data or len(data) % _RUN_BYTES:
+        if not data or len(data) != _RUN_BYTES * len(failures):
             raise DamageError(f"a page of a share group has {len(data)} bytes")
         width = len(data) // _RUN_BYTES * 8
-        return _Page([_little_endian(array(kind, data[at * width : (at + 1) * width])) for at, kind in enumerate(_TYPES)], packed)
+        return _Page([_little_endian(array(kind, data[at * width : (at + 1) * width])) for at, kind in enumerate(_TYPES)], failures, packed)
 
 
 def _little_endian(column: array[int]) -> array[int]:
@@ -102,11 +174,12 @@ def _little_endian(column: array[int]) -> array[int]:
 class RunTable:
     """Runs by their first offset. `records` counts the records of all runs, `dead` those with a cause, `parked` those with neither cause nor time.
 
+    `failed` counts those that have failed, with the dead ones.
     No page is empty. `_starts` and `_times` hold the lowest offset and time of each; 0 is no time.
     `_earliest` is the lowest of `_times`, if it is known.
     """
 
-    __slots__ = ("_count", "_earliest", "_pages", "_starts", "_times", "dead", "parked", "records")
+    __slots__ = ("_count", "_earliest", "_pages", "_starts", "_times", "dead", "failed", "parked", "records")
 
     def __init__(self, pages: Iterable[_Page] = ()) -> None:
         self._pages = list(pages)
@@ -116,6 +189,7 @@ class RunTable:
         self._count = sum(len(page.firsts) for page in self._pages)
         self.records = sum(sum(page.lengths) for page in self._pages)
         self.dead = sum(page.dead for page in self._pages)
+        self.failed = sum(page.failed_records() for page in self._pages)
         self.parked = sum(page.parked for page in self._pages)
 
     @staticmethod
@@ -127,7 +201,7 @@ class RunTable:
         return [page.pack() for page in self._pages]
 
     def copy(self) -> RunTable:
-        return RunTable(_Page([column[:] for column in page.columns], page.packed) for page in self._pages)
+        return RunTable(_Page([column[:] for column in page.columns], page.failures[:], page.packed) for page in self._pages)
 
     def __len__(self) -> int:
         return self._count
@@ -188,13 +262,18 @@ class RunTable:
             found += [run for run in map(page.run, places) if run.stop > first]
         return found
 
+    def sections(self, first: int, stop: int, wall_ms: int) -> Iterator[Section]:
+        """The pages that may have a record from `first` to before `stop`."""
+        for page in self._pages[max(bisect_right(self._starts, first) - 1, 0) : bisect_left(self._starts, stop)]:
+            yield Section(page.firsts[0], page.firsts[-1] + page.lengths[-1], page.tally(wall_ms), map(page.run, range(len(page.firsts))))
+
     def put(self, run: Run) -> None:
         """Add a run, or replace the one with its first offset."""
         first, length, time_ms = run.first, run.stop - run.first, NEVER if run.cause else run.due_ms
         if self._pages and first <= self._pages[-1].firsts[-1]:
             self.pop(first)
         if not self._pages:
-            self._pages, self._starts, self._times = [_Page([array(kind) for kind in _TYPES])], [first], [NEVER]
+            self._pages, self._starts, self._times = [_Page([array(kind) for kind in _TYPES], [])], [first], [NEVER]
         number = max(bisect_right(self._starts, first) - 1, 0)
         page = self._pages[number]
         place = bisect_left(page.firsts, first)
@@ -202,6 +281,7 @@ class RunTable:
         page.lengths.insert(place, length)
         page.times.insert(place, time_ms)
         page.marks.insert(place, _mark(run))
+        page.failures.insert(place, run.failure and _shared(run.failure))
         self._account(page, run, 1)
         self._starts[number] = page.firsts[0]
         if 0 < time_ms < self._times[number]:
@@ -210,7 +290,7 @@ class RunTable:
             self._earliest = time_ms
         if len(page.firsts) > PAGE_RUNS:
             at = PAGE_RUNS if place == PAGE_RUNS and page is self._pages[-1] else PAGE_RUNS // 2
-            self._replace(number, 1, [_Page([column[part] for column in page.columns]) for part in (slice(at), slice(at, None))])
+            self._replace(number, 1, [page.part(slice(at)), page.part(slice(at, None))])
 
     def pop(self, first: int) -> Run | None:
         number = bisect_right(self._starts, first) - 1
@@ -223,13 +303,14 @@ class RunTable:
         run, time_ms = page.run(place), page.times[place]
         for column in page.columns:
             del column[place]
+        del page.failures[place]
         self._account(page, run, -1)
         if time_ms == self._earliest:
             self._earliest = None
         if not page.firsts:
             self._replace(number, 1, [])
         elif number and len(page.firsts) + len(self._pages[number - 1].firsts) <= PAGE_RUNS // 2:
-            self._replace(number - 1, 2, [_Page([low + high for low, high in zip(self._pages[number - 1].columns, page.columns, strict=True)])])
+            self._replace(number - 1, 2, [self._pages[number - 1].joined(page)])
         else:
             self._starts[number] = page.firsts[0]
             if time_ms == self._times[number] != page.times[0]:
@@ -239,8 +320,11 @@ class RunTable:
     def _account(self, page: _Page, run: Run, sign: int) -> None:
         records = sign * (run.stop - run.first)
         page.packed = b""
+        page.tally_holds = _NO_TIME
         self._count += sign
         self.records += records
+        if run.has_failed:
+            self.failed += records
         if run.cause:
             page.dead += records
             self.dead += records

@@ -26,11 +26,17 @@ CHANGES_BYTES_MIN = 2048
 
 
 class Totals(msgspec.Struct, array_like=True, gc=False):
-    """Records of a group that were given up, that were deleted unfinished, and whose time of delivery could not be read."""
+    """Records of a group that were given up, that were deleted unfinished, and whose time of delivery could not be read.
+
+    From 0.6.0 on: those that were accepted, failed attempts, and records that an operator has cancelled.
+    """
 
     dead: int = 0
     lost: int = 0
     unreadable_times: int = 0
+    done: int = 0
+    failed: int = 0
+    cancelled: int = 0
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):

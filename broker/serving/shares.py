@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from broker.metadata.image import TopicImage
 from broker.network.request import Request
 from broker.serving.permissions import Access, Limited, Rule
 from broker.serving.services import Services
@@ -46,6 +47,17 @@ def topic_and_index(partition_id: GroupId) -> tuple[bytes, int]:
 
 def problem_of(error: KafkaError) -> Problem:
     return error.code, error.message or None
+
+
+def readable_topic(services: Services, request: Request, name: str) -> TopicImage:
+    """For a request about single jobs, whose keys and exceptions are as private as their records. Raises KafkaError."""
+    rights = services.authorizer.rights(request.connection)
+    if rights is not None and not rights.may(Operation.READ, Resource.TOPIC, name):
+        raise services.authorizer.refuse(rights, Operation.READ, Resource.TOPIC, name)
+    topic = services.topic(name)
+    if topic is None:
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    return topic
 
 
 def named_partitions(services: Services, topics: Sequence[Any]) -> dict[GroupId, list[Batch]]:

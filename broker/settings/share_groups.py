@@ -6,6 +6,7 @@ import re
 
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
+from chronik._kafka.sharing import PAUSED_TOPICS
 
 RETENTION_HOLD = "share.retention.hold.enable"
 KEY_ORDER = "share.key.order.enable"
@@ -55,6 +56,7 @@ SHARE.group_only(
 SHARE.group_only("share.redelivery.backoff.max.ms", _T.INT, "900000", "The wait after a failed delivery stops growing here.", Range(0), acts=True)
 SHARE.group_only(RETENTION_HOLD, _T.BOOLEAN, "false", "Retention keeps the records that the group has not finished.", acts=True)
 SHARE.group_only(KEY_ORDER, _T.BOOLEAN, "false", "A record is delivered only when the earlier records of its key are finished.", acts=True)
+SHARE.group_only(PAUSED_TOPICS, _T.LIST, "", "Topics of which members get no records; * pauses all.", acts=True)
 SHARE.group_only("share.renew.acknowledge.enable", _T.BOOLEAN, "true", "Members may renew their locks.", acts=True)
 SHARE.group_only(
     "errors.deadletterqueue.topic.name",

@@ -23,12 +23,16 @@ class Cause(IntEnum):
 
 
 class Lock(NamedTuple):
-    """On the run that begins at `first`. `counts`: its loss is a failure of the records. `counts_calls`: its member does."""
+    """On the run that begins at `first`. `counts`: its loss is a failure of the records. `counts_calls`: its member does.
+
+    `since_ms`: when the member has got it.
+    """
 
     first: int
     until_ms: int
     counts: bool
     counts_calls: bool
+    since_ms: int
 
 
 class Outcome(NamedTuple):
@@ -40,10 +44,10 @@ class Outcome(NamedTuple):
     ending: int = 0
 
 
-def new_lock(run: Run, until_ms: int, prefetches: bool, counts_calls: bool) -> Lock:
+def new_lock(run: Run, until_ms: int, prefetches: bool, counts_calls: bool, now_ms: int) -> Lock:
     """A member that prefetches must learn when to send BEGIN. Unless it counts calls, only a first delivery that counts can show that."""
     counts = not counts_calls and (not prefetches or run.deliveries == 0)
-    return Lock(run.first, until_ms, counts, counts_calls)
+    return Lock(run.first, until_ms, counts, counts_calls, now_ms)
 
 
 def after_verdict(run: Run, lock: Lock, answer: Acknowledgement, settings: ShareSettings) -> Outcome:

@@ -13,7 +13,7 @@ from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.partition.context import PartitionContext
 from broker.settings.groups import GroupSettings
 from broker.shares.large_reads import LargeReads
-from broker.shares.reasons import REASONS_BYTES, Reasons
+from broker.shares.reasons import REASONS_BYTES, TRACEBACKS_BYTES, Reasons
 from broker.shares.settings import ShareSettings
 from wal.troubles import Trouble, Troubles
 
@@ -37,6 +37,7 @@ UNREADABLE = Trouble("queue_time_unreadable", "write milliseconds since 1970, or
 class ShareContext:
     """`counts`: records by what has happened to them. `crowded`: the state of share groups has reached the node's limit.
     `overfull`: it is a quarter above it. `lines_bytes`: memory for the order of keys.
+    `reasons`: for the letters of dead records. `tracebacks`: of records that will be tried again.
 
     `cached`: for each queue with windows and no running read, the function that drops them. The one that has read last comes last.
     """
@@ -60,6 +61,7 @@ class ShareContext:
         self.cached: OrderedDict[Callable[[], None], None] = OrderedDict()
         self.large_reads = LargeReads(node.clock)
         self.reasons = Reasons(budget.part(REASONS_BYTES))
+        self.tracebacks = Reasons(budget.part(TRACEBACKS_BYTES))
         self.wheel = TimerWheel(node.clock)
         self.counts: Counter[str] = Counter()
         self.lines_bytes = 0

@@ -5,15 +5,12 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from hashlib import blake2b
 
+from chronik._kafka.jobs import short_key
 from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
 from chronik._kafka.records.builder import seal
 from chronik._kafka.records.record_scan import record_positions, unsigned
 from wal.entry import Buffer
-
-KEY_BYTES_MAX = 64
-"""A longer key is known by its hash."""
 
 
 class OpenBatch:
@@ -94,5 +91,4 @@ def _key(records: bytes, at: int) -> bytes | None:
         length, at = unsigned(records, at - 1)
     if length & 1:
         return None
-    key = records[at : at + (length >> 1)]
-    return key if len(key) <= KEY_BYTES_MAX else blake2b(key, digest_size=32).digest()
+    return short_key(records[at : at + (length >> 1)])

@@ -1,4 +1,4 @@
-"""What the leader of a partition reports about a share group."""
+"""The counts and the position that the leader of a partition reports for a share group."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from chronik._kafka.errors import ErrorCode
 class Jobs(msgspec.Struct, frozen=True):
     """Records by their state. `due` includes all offsets that the group has not read yet. `dying` ones wait for the dead-letter topic.
 
-    `dead`, `lost` and `unreadable_times` count since the group began or was reset; see `broker.partition.shares.Totals`.
+    `retrying` ones have failed, and are also `delayed` or `due`.
+    `dead`, `lost`, `unreadable_times`, `done`, `failed` and `cancelled` count since the group began or was reset, as in `Totals`.
     `behind_key` ones wait for an earlier record of their key. `hot_key_records` of them have the same key as the one at `hot_key_offset`.
     """
 
@@ -24,6 +25,10 @@ class Jobs(msgspec.Struct, frozen=True):
     behind_key: int = 0
     hot_key_records: int = 0
     hot_key_offset: int = -1
+    retrying: int = 0
+    done: int = 0
+    failed: int = 0
+    cancelled: int = 0
 
     @property
     def unfinished(self) -> int:

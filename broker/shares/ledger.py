@@ -16,16 +16,25 @@ from heapq import heapify, heappop, heappush
 from itertools import islice
 from operator import itemgetter
 
+import msgspec
+
 from broker.partition.runs import NEVER, Run
 from broker.partition.shares import Change, Progress
 from broker.shares.acknowledgements import EVENTS, Acknowledgement
 from broker.shares.attempts import Cause, Lock, Outcome, after_loss, after_verdict, new_lock
 from broker.shares.settings import ShareSettings
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.jobs import exception_of, headline_of
 from chronik._kafka.sharing import Verdict
 
 RUNS_PER_STEP = 500
 """So many waiting runs become ready, or are forgotten, in one turn of the event loop."""
+HEADLINES_MAX = 500
+"""While so many records of a queue have failed, further ones store their exception without its message."""
+_LOSSES = {
+    "expired": "LockExpired: its worker has neither finished it nor renewed its lock in time",
+    "abandoned": "WorkerLost: its worker has ended or lost its connection",
+}
 _FIRST = itemgetter(0)
 
 
@@ -53,9 +62,9 @@ class Ledger:
         self._ended: list[range] = []
         self.unpark()
 
-    def _place(self, run: Run) -> None:
+    def _place(self, run: Run, parks: bool = False) -> None:
         self._changed[run.first] = run
-        if run.cause or run.due_ms or self.keeps_order:
+        if run.cause or run.due_ms or self.keeps_order or parks:
             self.waiting.put(run)
         else:
             self.runs[run.first] = run
@@ -100,10 +109,12 @@ class Ledger:
 
     # Delivery
 
-    def admit(self, run: Run) -> None:
-        """Add new records. Offsets between `end_offset` and them have nothing to deliver."""
+    def admit(self, run: Run, parks: bool = False, stores_failures: bool = True) -> None:
+        """Add new records. Offsets between `end_offset` and them have nothing to deliver. `parks`: no member asks for them yet."""
+        if run.failure:
+            run = msgspec.structs.replace(run, failure=self._stored_form(run.failure) if stores_failures else "")
         if run.stop > self.end_offset:  # `trim` may have passed them
-            self._place(run if run.first >= self.end_offset else run.part(self.end_offset, run.stop))
+            self._place(run if run.first >= self.end_offset else run.part(self.end_offset, run.stop), parks)
             self.end_offset = run.stop
 
     def next_ready(self) -> Run | None:
@@ -142,27 +153,33 @@ class Ledger:
         self._finish(self._pop_ready(stop))
         self.moves += 1
 
-    def lock(self, member: str, stop: int, until_ms: int, prefetched: bool = False, counts_calls: bool = False) -> None:
+    def lock(self, member: str, stop: int, until_ms: int, prefetched: bool = False, counts_calls: bool = False, now_ms: int = 0) -> None:
         """Lock the records of `next_ready` below `stop`."""
         first = self._pop_ready(stop)
-        self._lock(member, self.runs[first], until_ms, prefetched, counts_calls)
+        run = self.runs[first]
+        self._lock(member, run, new_lock(run, until_ms, prefetched, counts_calls, now_ms))
         self._counts["delivered"] += stop - first
 
-    def _lock(self, member: str, run: Run, until_ms: int, prefetched: bool, counts_calls: bool) -> None:
-        insort(self.locks.setdefault(member, []), new_lock(run, until_ms, prefetched, counts_calls))
+    def _lock(self, member: str, run: Run, lock: Lock) -> None:
+        insort(self.locks.setdefault(member, []), lock)
         self.locked_records += run.stop - run.first
 
-    def reclaim(self, member: str, first: int, stop: int, until_ms: int, wall_ms: int, counts_calls: bool) -> list[Run]:
+    def reclaim(self, member: str, first: int, stop: int, until_ms: int, now_ms: int, wall_ms: int, counts_calls: bool) -> list[Run]:
         """Lock and return those of these records that are ready or due, for a member that has them from an earlier delivery."""
         for run in self.waiting.between(first, stop):
             if not run.cause and run.due_ms <= wall_ms:
                 self.wake(run, range(max(run.first, first), min(run.stop, stop)))
+        runs = self._take_ready(first, stop)
+        for run in runs:
+            self._lock(member, run, new_lock(run, until_ms, prefetches=True, counts_calls=counts_calls, now_ms=now_ms))
+        return runs
+
+    def _take_ready(self, first: int, stop: int) -> list[Run]:
+        """Return those of these records that are ready. The caller locks or finishes them."""
         self._ready.sort()  # it is still a heap
         span = slice(self._cut_ready(first), self._cut_ready(stop))
         runs = [self.runs[offset] for offset in self._ready[span]]
         del self._ready[span]
-        for run in runs:
-            self._lock(member, run, until_ms, prefetched=True, counts_calls=counts_calls)
         return runs
 
     def _cut_ready(self, offset: int) -> int:
@@ -180,7 +197,7 @@ class Ledger:
         for first, stop, verdict, *_ in acknowledgements:
             missing = self.first_not_held(member, first, stop)
             if missing is not None:
-                text = f"This member does not hold offset {missing}: the lock has expired, the leader has changed, or it was acknowledged before."
+                text = f"This member does not hold offset {missing}: the lock has expired, the leader has changed, or it is finished or cancelled."
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, text)
             if verdict.keeps_lock and not settings.renewable:
                 raise KafkaError(ErrorCode.INVALID_RECORD_STATE, "Locks cannot be renewed: the group has share.renew.acknowledge.enable=false.")
@@ -189,12 +206,16 @@ class Ledger:
             span = slice(self._cut(locks, first), self._cut(locks, stop))
             if verdict.keeps_lock:
                 begins = verdict == Verdict.BEGIN
-                locks[span] = [Lock(lock.first, now_ms + settings.lock_ms, lock.counts or begins, lock.counts_calls) for lock in locks[span]]
+                until_ms = now_ms + settings.lock_ms
+                locks[span] = [Lock(lock.first, until_ms, lock.counts or begins, lock.counts_calls, lock.since_ms) for lock in locks[span]]
             else:
                 is_finished = verdict in (Verdict.ACCEPT, Verdict.GAP)
+                reason = answer.reason if settings.stores_endings else ""
                 for lock in locks[span]:
-                    self._unlock(lock, None if is_finished else after_verdict(self.runs[lock.first], lock, answer, settings), wall_ms)
+                    self._unlock(lock, None if is_finished else after_verdict(self.runs[lock.first], lock, answer, settings), wall_ms, reason)
                 del locks[span]
+            if verdict == Verdict.ACCEPT:
+                self.totals.done += stop - first
             self._counts[EVENTS[verdict]] += stop - first
             self.moves += verdict != Verdict.RELEASE
         if not locks:
@@ -218,7 +239,7 @@ class Ledger:
             locks.insert(place, locks[place - 1]._replace(first=offset))
         return place
 
-    def _unlock(self, lock: Lock, outcome: Outcome | None, wall_ms: int) -> None:
+    def _unlock(self, lock: Lock, outcome: Outcome | None, wall_ms: int, reason: str = "") -> None:
         """Without an outcome, the records are finished."""
         run = self.runs[lock.first]
         self.locked_records -= run.stop - run.first
@@ -233,8 +254,15 @@ class Ledger:
         due_ms = wall_ms + delay_ms if is_timed else 0
         if cause and self.keeps_order:
             self._ended.append(range(run.first, run.stop))
+        has_failed = deliveries > run.deliveries or bool(reason)
+        if has_failed:
+            self.totals.failed += run.stop - run.first
         del self.runs[run.first]
-        self._place(Run(run.first, run.stop, deliveries, due_ms, cause, ending))
+        self._place(Run(run.first, run.stop, deliveries, due_ms, cause, ending, self._stored_form(reason) if has_failed else run.failure))
+
+    def _stored_form(self, reason: str) -> str:
+        headline = headline_of(reason)
+        return headline if self.waiting.failed < HEADLINES_MAX else exception_of(headline)
 
     def abandon(self, member: str, settings: ShareSettings, wall_ms: int) -> bool:
         """The member is gone. Its deliveries count: a record may have crashed it. Returns whether it held any."""
@@ -257,7 +285,8 @@ class Ledger:
         for lock in locks:
             run = self.runs[lock.first]
             self._counts[event] += run.stop - run.first
-            self._unlock(lock, after_loss(run, lock, settings), wall_ms)
+            reason = _LOSSES[event] if lock.counts and settings.stores_endings else ""
+            self._unlock(lock, after_loss(run, lock, settings), wall_ms, reason)
 
     # Waiting records
 
@@ -319,6 +348,49 @@ class Ledger:
         self.totals.lost += lost
         return lost
 
+    # Actions of operators
+
+    def hasten(self, first: int, stop: int, wall_ms: int) -> int:
+        """End the delays of these records. Returns how many had one."""
+        parts = [self._take_waiting(run, first, stop) for run in self.waiting.between(first, stop) if run.due_ms > wall_ms]
+        for part in parts:
+            self._keep_waiting(part.due_at(wall_ms))
+        return sum(part.stop - part.first for part in parts)
+
+    def cancel(self, first: int, stop: int) -> tuple[int, list[int]]:
+        """Finish these records, except those that are given up. Returns their number, and the offsets that members held."""
+        runs = self._take_ready(first, stop)
+        for run in runs:
+            self._finish(run.first)
+        runs += [self._take_waiting(run, first, stop) for run in self.waiting.between(first, stop) if not run.cause]
+        held = [offset for member in list(self.locks) for offset in self._revoke(member, first, stop)]
+        count = len(held) + sum(run.stop - run.first for run in runs)
+        self.totals.cancelled += count
+        self._counts["cancelled"] += count
+        return count, held
+
+    def _revoke(self, member: str, first: int, stop: int) -> list[int]:
+        locks = self.locks[member]
+        span = slice(self._cut(locks, first), self._cut(locks, stop))
+        offsets: list[int] = []
+        for lock in locks[span]:
+            offsets += range(lock.first, self.runs[lock.first].stop)
+            self._unlock(lock, None, 0)
+        del locks[span]
+        if not locks:
+            del self.locks[member]
+        return offsets
+
+    def _take_waiting(self, run: Run, first: int, stop: int) -> Run:
+        """Remove and return the part of a waiting run from `first` to before `stop`."""
+        self.waiting.pop(run.first)
+        self._changed[run.first] = None
+        if run.first < first:
+            self._keep_waiting(run.part(run.first, first))
+        if stop < run.stop:
+            self._keep_waiting(run.part(stop, run.stop))
+        return run.part(max(run.first, first), min(run.stop, stop))
+
     # The order of keys
 
     def begin_order(self) -> None:
@@ -355,7 +427,7 @@ class Ledger:
     def park(self, first: int, stop: int) -> None:
         """Take the time from the waiting records from `first`, where a run begins, to before `stop`."""
         for run in self.waiting.between(first, stop):
-            self._keep_waiting(Run(run.first, min(run.stop, stop), run.deliveries, ending=run.ending))
+            self._keep_waiting(run.part(run.first, min(run.stop, stop)).due_at(0))
             if stop < run.stop:
                 self._keep_waiting(run.part(stop, run.stop))
 

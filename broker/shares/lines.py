@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 RECORD_BYTES, KEY_BYTES = 8, 300
@@ -94,6 +94,12 @@ class Lines:
 
     def holds_key(self, offset: int) -> bool:
         return offset in self._held
+
+    def holders(self, keys: Sequence[bytes]) -> list[int]:
+        """For each key, the offset of a record that holds it, or -1."""
+        wanted = self._holders.keys() & keys
+        found = {key: offset for offset, key in self._held.items() if key in wanted} if wanted else {}
+        return [found.get(key, -1) for key in keys]
 
     def enter(self, first: int, keys: Iterable[bytes | None]) -> list[int]:
         """Consecutive records that no member has ask for their turn. Returns those that have it; one without a key always does."""

@@ -10,9 +10,9 @@ from broker.partition.partition import Partition
 from broker.partition.runs import Run
 from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.cutting import OpenBatch
-from broker.shares.holds import HOLD_HEADER
 from broker.shares.window import BATCHES_MAX, Window
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.compression import CompressionError, decompress
 from wal.entry import Buffer

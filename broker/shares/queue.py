@@ -15,17 +15,19 @@ from broker.partition.waiters import FetchWaiters
 from broker.shares.acknowledgements import Acknowledgement
 from broker.shares.context import BLOCKED, EXPIRED, LOST, UNREADABLE, ShareContext
 from broker.shares.delivery import Acquired, Delivery, Demand
-from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs, Position
 from broker.shares.keys import KeyReader
 from broker.shares.ledger import RUNS_PER_STEP, Ledger
 from broker.shares.lines import Longest
 from broker.shares.loading import READ_COST, READS_MAX, Loader
 from broker.shares.order import KeyOrder
+from broker.shares.revoked import Revoked
 from broker.shares.settings import ShareSettings
 from broker.shares.watching import Stillness
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.holds import HOLD_HEADER
+from chronik._kafka.jobs import JobAction, Touched
 from chronik._kafka.sharing import NO_DELAY, RECLAIM_MS, CallRules, Ending, Obstacle, shortened
 
 TICK_MS = 250
@@ -84,6 +86,7 @@ class Queue:
         self._has_expired_locks = False
         self._order: KeyOrder | None = None
         self._looked_ms = 0
+        self._revoked = Revoked()
 
     def close(self) -> None:
         self.open = False
@@ -119,6 +122,10 @@ class Queue:
             behind_key=behind_key,
             hot_key_records=longest.records,
             hot_key_offset=longest.offset,
+            retrying=waiting.failed - waiting.dead + sum(run.stop - run.first for run in ledger.ready() if run.has_failed),
+            done=totals.done,
+            failed=totals.failed,
+            cancelled=totals.cancelled,
         )
 
     def position(self) -> Position:
@@ -130,7 +137,8 @@ class Queue:
         jobs, ready, end = self.jobs(), ledger.ready(), partition.high_watermark
         now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
         stalled_ms = STALLED_LOCKS * context.settings(self.group).lock_ms
-        unmoved_ms = self._moves.measure(ledger.moves, jobs.unfinished > jobs.resting, now_ms)
+        should_move = jobs.unfinished > jobs.resting and not context.settings(self.group).pauses(partition.topic)
+        unmoved_ms = self._moves.measure(ledger.moves, should_move, now_ms)
         only_renewed_ms = self._unlocks.measure(ledger.unlocks, jobs.locked > 0, now_ms)
         first_parked = islice(ledger.waiting.parked_runs(), 1)
         due_offset = min([ledger.end_offset, *(run.first for run in (*ready, *first_parked) if not run.due_ms)])
@@ -152,6 +160,7 @@ class Queue:
         settings = context.settings(self.group)
         needs_new_records = ledger.next_ready() is None and ledger.end_offset < partition.high_watermark
         found = {
+            Obstacle.PAUSED: settings.pauses(partition.topic),
             Obstacle.DISK_FULL: context.node.journal_full(),
             Obstacle.DEAD_LETTER_TOPIC: self.letters_fail and ledger.waiting.dead > 0,
             Obstacle.LOCK_LIMIT: ledger.locked_records >= settings.locks_max,
@@ -193,18 +202,24 @@ class Queue:
             self._loader.keeps_order = False
             self.ledger.end_order()
 
+    def holders(self, keys: Sequence[bytes]) -> list[int]:
+        """See `Lines.holders`."""
+        return [-1] * len(keys) if self._order is None else self._order.lines.holders(keys)
+
     # Delivery
 
     def take(self, demand: Demand) -> Delivery:
         """Lock records for a member. If there are none, the owner's waiters or the partition's are woken when there may be. Raises KafkaError."""
         context, ledger = self._context, self.ledger
+        settings = context.settings(self.group)
+        if settings.pauses(self.partition.topic):
+            return Delivery()
         self._asked_ms = context.clock.now_ms()
         self._check_last_read()
         if context.node.journal_full():
             return Delivery()  # they could not be acknowledged, and would use up their deliveries
         if demand.prefetches and self._awaits_holders():
             return Delivery()
-        settings = context.settings(self.group)
         if not settings.keeps_order:
             self._end_order()
         elif self._order is None:
@@ -282,10 +297,10 @@ class Queue:
         loader.read_old(run if order is None else ledger.nearby_ready(loader.nearby_records(run.first)))
         return READ_COST
 
-    def _admit(self, settings: ShareSettings) -> int:
+    def _admit(self, settings: ShareSettings, parks: bool = False) -> int:
         """A step towards new records."""
         ledger, loader, partition = self.ledger, self._loader, self.partition
-        if ledger.end_offset >= (partition.last_stable_offset if settings.read_committed else partition.high_watermark):
+        if ledger.end_offset >= self._readable_end(settings):
             return 0
         room = self._owner.room(self)
         if room <= 0:
@@ -302,13 +317,16 @@ class Queue:
         count = min(room, len(window.runs))
         parked_before = ledger.waiting.parked
         for _ in range(count):
-            ledger.admit(window.runs.popleft())
+            ledger.admit(window.runs.popleft(), parks, settings.stores_endings)
         if not window.runs:
             ledger.end_offset = window.stop
         has_parked_few = ledger.waiting.parked > parked_before and ledger.change_count < RUNS_PER_STEP
-        if self._count_unreadable(window) or not (ledger.ready_count or has_parked_few):
+        if self._count_unreadable(window) or parks or not (ledger.ready_count or has_parked_few):
             self._write()  # no acknowledgement will carry this progress
         return count + 1
+
+    def _readable_end(self, settings: ShareSettings) -> int:
+        return self.partition.last_stable_offset if settings.read_committed else self.partition.high_watermark
 
     def look_ahead(self) -> None:
         """A step towards knowing which of the unread records are delayed. It reads nothing from a bucket."""
@@ -370,7 +388,8 @@ class Queue:
                 return 0
             delivery.add_batches(batches, window.stops[last])
         stop = min(delivery.stop, first + count)
-        ledger.lock(demand.member, stop, self._context.clock.now_ms() + settings.lock_ms, demand.prefetches, counts_calls)
+        now_ms = self._context.clock.now_ms()
+        ledger.lock(demand.member, stop, now_ms + settings.lock_ms, demand.prefetches, counts_calls, now_ms)
         delivery.acquired.append(Acquired(first, stop, run.deliveries + 1, run.ending if counts_calls else Ending.UNKNOWN.value))
         demand.records = room - (stop - first)
         demand.taken += stop - first
@@ -399,26 +418,29 @@ class Queue:
         if sum(one.stop - one.first for one in missing) > settings.locks_max:
             return
         self._awaits_holders()
-        self._admit_below(missing[-1].stop, settings)
+        if not self.admit_below(missing[-1].stop):  # the earlier leader may have delivered records without a command that says so
+            raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "The new leader is still reading these records; try again.")
         reclaimed: list[Run] = []
-        until_ms = context.clock.now_ms() + settings.lock_ms
+        now_ms = context.clock.now_ms()
         for one in missing:
-            reclaimed += ledger.reclaim(member, one.first, one.stop, until_ms, context.wall_time_ms(), calls.are_counted)
+            reclaimed += ledger.reclaim(member, one.first, one.stop, now_ms + settings.lock_ms, now_ms, context.wall_time_ms(), calls.are_counted)
         if self._order is not None:
             self._order.notice_locks(reclaimed)
         self._arm()
 
-    def _admit_below(self, stop: int, settings: ShareSettings) -> None:
-        """The earlier leader may have delivered records without a command that says so. Raises KafkaError until they are read here, too."""
+    def admit_below(self, stop: int) -> bool:
+        """A step towards knowing all records below `stop` that the group may read. Returns whether it does. Raises KafkaError."""
         self._check_last_read()
         self._used_ms = self._context.clock.now_ms()
+        settings = self._settings()
         effort = 0
-        while self.ledger.end_offset < stop:
-            cost = self._admit(settings)
+        while self.ledger.end_offset < min(stop, self._readable_end(settings)):
+            cost = self._admit(settings, parks=True)
             effort += cost
             if not cost or effort >= RUNS_PER_TURN:
                 self._arm()
-                raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "The new leader is still reading these records; try again.")
+                return False
+        return True
 
     # Changes that are replicated
 
@@ -427,6 +449,8 @@ class Queue:
         context = self._context
         if context.node.journal_full():
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; nothing was acknowledged.")
+        only_renews = all(one.verdict.keeps_lock for one in acknowledgements)
+        acknowledgements = self._revoked.filtered(acknowledgements, context.clock.now_ms())
         if self._overfull():
             acknowledgements = [one._replace(delay_ms=NO_DELAY) for one in acknowledgements]
         try:
@@ -434,27 +458,48 @@ class Queue:
         except KafkaError as error:
             self._maybe_report_late(error)
             raise
-        if all(one.verdict.keeps_lock for one in acknowledgements):
+        if only_renews:
             done(ErrorCode.NONE)
         else:
             self._keep_reasons(acknowledgements)
             self._changed(done)
 
     def _keep_reasons(self, acknowledgements: Sequence[Acknowledgement]) -> None:
-        """Keep the reasons of the records that have just died."""
-        waiting = self.ledger.waiting
-        if not waiting.dead:
-            return
+        context = self._context
         for one in acknowledgements:
-            for run in waiting.between(one.first, one.stop) if one.reason else ():
-                if run.cause:
-                    self._context.reasons.add(self.token, range(run.first, run.stop), shortened(one.reason).encode())
+            if not one.reason:
+                continue
+            text = shortened(one.reason).encode()
+            dead = [run for run in self.ledger.waiting.between(one.first, one.stop) if run.cause]
+            for run in dead:
+                context.reasons.add(self.token, range(run.first, run.stop), text)
+            if not dead:
+                context.tracebacks.add(self.token, range(one.first, one.stop), text)
 
     def _maybe_report_late(self, refusal: KafkaError) -> None:
         """A member whose lock has expired still lives, so its work was too slow. The job is done again, and its worker may never notice."""
         if self._has_expired_locks and refusal.code == ErrorCode.INVALID_RECORD_STATE:
             text = "share group %r finishes jobs of %s-%d after their locks of %d ms have expired; they are delivered again, and at last given up"
             self._context.report(EXPIRED, text, self.group, self.partition.topic, self.partition.index, self._settings().lock_ms)
+
+    def touch(self, action: JobAction, spans: Sequence[tuple[int, int]]) -> Touched:
+        """Act on those of the records that the ledger knows."""
+        if action == JobAction.CANCEL:
+            touched = self._cancel(spans)
+        else:
+            wall_ms = self._context.wall_time_ms()
+            touched = Touched(sum(self.ledger.hasten(first, stop, wall_ms) for first, stop in spans))
+        self._changed()
+        self._owner.waiters.wake()
+        return touched
+
+    def _cancel(self, spans: Sequence[tuple[int, int]]) -> Touched:
+        self._end_order()  # the next fetch finds the turns again, once this change is committed
+        results = [self.ledger.cancel(first, stop) for first, stop in spans]
+        held = [offset for _, offsets in results for offset in offsets]
+        if held:
+            self._revoked.add(held, self._context.clock.now_ms() + self._settings().lock_ms)
+        return Touched(sum(count for count, _ in results), len(held))
 
     def abandon(self, member: str) -> None:
         if self.ledger.abandon(member, self._settings(), self._context.wall_time_ms()):

@@ -1,4 +1,4 @@
-"""The reasons that members give for dead records, until their letters are written. They exist only in the leader's memory. Pure."""
+"""The reasons that members give for failed records, with their tracebacks. They exist only in the leader's memory. Pure."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from collections.abc import Iterable
 from broker.partition.runs import Run
 
 REASONS_BYTES = 16 << 20
+TRACEBACKS_BYTES = 8 << 20
 ENTRY_BYTES = 200
 
 
 class Reasons:
-    """One per node, by queue and offset. Beyond `bytes_max` the oldest go, so letters that cannot be written take no room from others.
+    """Reasons of one node, by queue and offset. Beyond `bytes_max` the oldest go, so letters that cannot be written take no room from others.
 
     `owner` is any object that stands for one queue.
     """
@@ -23,13 +24,16 @@ class Reasons:
         self._texts: OrderedDict[tuple[object, int], bytes] = OrderedDict()
 
     def add(self, owner: object, offsets: range, text: bytes) -> None:
-        """A record dies only once, so none of the offsets has a reason yet."""
+        self.remove(owner, offsets)
         for offset in offsets:
             self._texts[owner, offset] = text
             self._size_bytes += ENTRY_BYTES + len(text)
         while self._size_bytes > self._bytes_max:
             _, oldest = self._texts.popitem(last=False)
             self._size_bytes -= ENTRY_BYTES + len(oldest)
+
+    def get(self, owner: object, offset: int) -> bytes:
+        return self._texts.get((owner, offset), b"")
 
     def find(self, owner: object, runs: Iterable[Run]) -> dict[int, bytes]:
         """Return the known reasons of these records, by offset."""

@@ -15,6 +15,7 @@ from broker.shares.calls import Peers, coordinator_of
 from broker.shares.context import ShareContext
 from broker.shares.dead_letters import DeadLetters
 from broker.shares.freshness import Freshness
+from broker.shares.job_requests import JobRequests
 from broker.shares.keeping import Keeper
 from broker.shares.positions import Positions
 from broker.shares.sessions import Sessions
@@ -45,6 +46,7 @@ class ShareService:
         self.sessions = Sessions(context, self.table)
         self.starter = Starter(context, coordinators, peers, tasks, freshness)
         self.positions = Positions(self.table, find, peers)
+        self.jobs = JobRequests(context, self.table, coordinators, peers)
         self.administration = ShareAdministration(coordinators, self.positions, context.image, freshness)
 
     def reports(self, group: str, first_topic: TopicImage) -> bool:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from broker.settings.groups import GroupSettings
 from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
+from chronik._kafka.sharing import ALL_TOPICS, PAUSED_TOPICS
 
 
 class ShareSettings(NamedTuple):
@@ -22,6 +23,7 @@ class ShareSettings(NamedTuple):
     holds_retention: bool
     keeps_order: bool
     stores_endings: bool
+    paused_topics: frozenset[str]
 
     @staticmethod
     def of(group: GroupSettings, stores_endings: bool = True) -> ShareSettings:
@@ -40,7 +42,11 @@ class ShareSettings(NamedTuple):
             holds_retention=group.flag(RETENTION_HOLD),
             keeps_order=group.flag(KEY_ORDER),
             stores_endings=stores_endings,
+            paused_topics=frozenset(group.text(PAUSED_TOPICS).split(",")),
         )
+
+    def pauses(self, topic: str) -> bool:
+        return topic in self.paused_topics or ALL_TOPICS in self.paused_topics
 
     def delay_ms(self, deliveries: int) -> int:
         """The wait after so many failed deliveries. It doubles with each."""

@@ -14,9 +14,9 @@ from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
 SWEEP_MS = 2_000
-STORED_BYTES_MAX = 256 << 20
+STORED_BYTES_MAX = 320 << 20
 """It also keeps the compressed state of a partition small enough for one entry."""
-RUN_BYTES, GROUP_BYTES = 64, 2_000
+RUN_BYTES, GROUP_BYTES = 80, 2_000
 """Memory on a leader. A follower must have room to become one."""
 
 

@@ -34,14 +34,21 @@ def topics_of(group: ShareGroup | None, named: Iterable[TopicImage]) -> list[Top
     return list({topic.topic_id: topic for topic in (*used, *named)}.values())
 
 
+def has_unread_jobs(group_id: str, group: ShareGroup | None, topic: TopicImage, index: int) -> bool:
+    return _was_added(group, topic, index) or named_group(topic) == group_id
+
+
+def _was_added(group: ShareGroup | None, topic: TopicImage, index: int) -> bool:
+    used = None if group is None else group.topics.get(topic.topic_id)
+    return used is not None and index >= used[1]
+
+
 def with_unread(position: Position, group_id: str, group: ShareGroup | None, topic: TopicImage, index: int) -> Position:
     """The position at which the group will begin, if that is certain. Otherwise `position` itself."""
     jobs = position.jobs
     if position.lag >= 0 or jobs is None:
         return position
-    used = None if group is None else group.topics.get(topic.topic_id)
-    was_added = used is not None and index >= used[1]
-    if not was_added and named_group(topic) != group_id:
+    if not has_unread_jobs(group_id, group, topic, index):
         return position
-    jobs = msgspec.structs.replace(jobs, lost=jobs.lost if was_added else 0)
+    jobs = msgspec.structs.replace(jobs, lost=jobs.lost if _was_added(group, topic, index) else 0)
     return msgspec.structs.replace(position, start_offset=position.end_offset - jobs.due, lag=jobs.due, jobs=jobs)

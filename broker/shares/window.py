@@ -12,11 +12,12 @@ from collections.abc import Callable
 from broker.partition.api import ReadResult
 from broker.partition.runs import Run
 from broker.shares.cutting import OpenBatch
-from broker.shares.holds import HOLD_HEADER, held_until_ms
+from chronik._kafka.holds import HOLD_HEADER, held_until_ms
+from chronik._kafka.jobs import FAILURE_HEADER, headline_of
 from chronik._kafka.records.batch import CODEC_MASK, CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import rebuilt
 from chronik._kafka.records.compression import CompressionError
-from chronik._kafka.records.reader import RecordError, read_batch
+from chronik._kafka.records.reader import Record, RecordError, read_batch
 from wal.entry import Buffer
 
 BATCHES_MAX = 2_000
@@ -159,13 +160,18 @@ class Window:
                 continue
             if due_ms > wall_ms and first <= record.offset < stop:
                 self._add(first, record.offset, 0)
-                self._add(record.offset, record.offset + 1, due_ms)
+                self._add(record.offset, record.offset + 1, due_ms, _failure_of(record))
 
-    def _add(self, first: int, stop: int, due_ms: int) -> None:
+    def _add(self, first: int, stop: int, due_ms: int, failure: str = "") -> None:
         """Add those of the offsets that lie behind all `runs`."""
         runs = self.runs
         first = max(first, runs[-1].stop if runs else self.start)
         if first < stop:
-            if runs and runs[-1].stop == first and runs[-1].due_ms == due_ms:
+            if runs and runs[-1].stop == first and runs[-1].due_ms == due_ms and runs[-1].failure == failure:
                 first = runs.pop().first
-            runs.append(Run(first, stop, 0, due_ms))
+            runs.append(Run(first, stop, 0, due_ms, failure=failure))
+
+
+def _failure_of(record: Record) -> str:
+    value = dict(record.headers).get(FAILURE_HEADER)
+    return headline_of(value.decode(errors="replace")) if value else ""

@@ -21,6 +21,8 @@ RECLAIM_MS = 2_000
 
 DELIVER_AT = "chronik.deliver.at"
 """The header of a record that share groups get only from a certain time on."""
+PAUSED_TOPICS, ALL_TOPICS = "share.paused.topics", "*"
+"""A setting of groups, and its element that pauses the whole group."""
 NO_DELAY = -1
 """In an acknowledgement: the group's backoff applies."""
 DELAY_MS_MAX = 365 * 86_400_000
@@ -91,3 +93,4 @@ class Obstacle(StrEnum):
     DEAD_LETTER_TOPIC = "dead_letter_topic"
     DISK_FULL = "disk_full"
     LONG_RUNNING = "long_running"
+    PAUSED = "paused"

@@ -34,6 +34,7 @@ QUEUE_REASONS = {
     "dead_letter_topic": "the dead-letter topic cannot be written; see kraft-ctl health",
     "disk_full": "the disk of its leader is full",
     "long_running": "members only renew their locks, and finish nothing; if the jobs hang, give them a timeout and restart their workers",
+    "paused": "it is paused; chronik group resume ends that",
 }
 """By the values of `chronik._kafka.sharing.Obstacle`."""
 ADMIN_TIMEOUT_S = 2.0

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from broker.shares.dead_letters import ENABLE
-from broker.shares.holds import HOLD_HEADER
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches

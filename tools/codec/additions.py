@@ -15,7 +15,7 @@ Pair = tuple[MessageSchema, MessageSchema]
 Roots = tuple[StructSchema, StructSchema]
 
 OWN_TAG = 10_000
-_IMPLICIT = {"string": "", "bool": False, "uuid": bytes(16), "struct": EMPTY_STRUCT}
+_IMPLICIT = {"string": "", "bytes": b"", "bool": False, "uuid": bytes(16), "struct": EMPTY_STRUCT}
 
 
 def _field(name: str, of: str | StructSchema, since: int = 0, *, array: bool = False, null: bool = False, default: int = 0) -> Field:
@@ -137,9 +137,19 @@ def _own(field: Field, number: int = 0) -> Field:
     return replace(field, tagged=field.versions, tag=OWN_TAG + number)
 
 
-def _due_records(request: StructSchema, response: StructSchema) -> Roots:
+def _job_queries(request: StructSchema, response: StructSchema) -> Roots:
+    request = _after(request, "groups.topics", _own(_field("job_query", "bytes")))
+    response = _after(response, "groups.error_message", _own(_field("job_answer", "bytes")))
     request = _after(request, "groups", _own(_field("include_due", "bool")))
     return request, _after(response, "groups.topics.partitions.error_message", _own(_field("due", "int64", default=-1)))
+
+
+def _job_changes(request: StructSchema, response: StructSchema) -> Roots:
+    offsets = StructSchema("JobOffsets", (_field("first_offset", "int64"), _field("last_offset", "int64")))
+    place = _field("topic_name", "string"), _field("topic_id", "uuid"), _field("partition_index", "int32")
+    change = StructSchema("JobChange", (_field("action", "string"), *place, _field("offsets", offsets, array=True)))
+    counts = _own(_field("changed_jobs", "int64", default=-1)), _own(_field("running_jobs", "int64"), 1)
+    return _after(request, "topics", _own(_field("job_changes", change, array=True))), _after(response, "responses", *counts)
 
 
 def _notes(request: StructSchema, response: StructSchema) -> Roots:
@@ -153,7 +163,12 @@ def _share_fetch(request: StructSchema, response: StructSchema) -> Roots:
     return _notes(request, _after(response, "responses.partitions.acquired_records", _own(_field("is_urgent", "bool"))))
 
 
-_OWN_FIELDS = {"DescribeShareGroupOffsetsRequest": _due_records, "ShareAcknowledgeRequest": _notes, "ShareFetchRequest": _share_fetch}
+_OWN_FIELDS = {
+    "AlterShareGroupOffsetsRequest": _job_changes,
+    "DescribeShareGroupOffsetsRequest": _job_queries,
+    "ShareAcknowledgeRequest": _notes,
+    "ShareFetchRequest": _share_fetch,
+}
 
 
 def with_own_fields(pair: Pair) -> Pair:

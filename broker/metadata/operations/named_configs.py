@@ -7,17 +7,20 @@ from typing import NamedTuple
 
 from broker.metadata.builder import NAMED_CONFIGS, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import RELEASE_0_3, RELEASE_0_5, check_finalized
+from broker.metadata.levels import RELEASE_0_3, RELEASE_0_5, RELEASE_0_6, check_finalized
 from broker.metadata.operations.draft import Draft
 from broker.settings import SettingDefinition
 from broker.settings.client_metrics import CLIENT_METRICS_SETTINGS, subscription_of
 from broker.settings.groups import GROUP_SETTINGS, check_group_configs
 from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.sharing import PAUSED_TOPICS
 
 GROUPS_MAX = 10_000
 CHARACTERS_MAX = 4096
 """Of the name and the settings of one resource."""
+_LEVELS = {RETENTION_HOLD: RELEASE_0_3, KEY_ORDER: RELEASE_0_5, PAUSED_TOPICS: RELEASE_0_6}
+"""Settings that older nodes would refuse or ignore."""
 
 Configs = Mapping[str, str]
 
@@ -47,10 +50,9 @@ class NamedResources(NamedTuple):
         if len(name) + sum(len(key) + len(value) for key, value in configs.items()) > CHARACTERS_MAX:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, f"Name and settings of a {self.noun} may have {CHARACTERS_MAX} characters together.")
         self.validate(configs, before, draft.policy.broker_settings())
-        if RETENTION_HOLD in configs:  # an older leader of `__meta` refuses it as unknown
-            check_finalized(draft.image, RELEASE_0_3, f"The setting {RETENTION_HOLD}", ErrorCode.INVALID_CONFIG)
-        if KEY_ORDER in configs:  # an older leader of a partition would ignore it
-            check_finalized(draft.image, RELEASE_0_5, f"The setting {KEY_ORDER}", ErrorCode.INVALID_CONFIG)
+        for setting, level in _LEVELS.items():
+            if setting in configs:
+                check_finalized(draft.image, level, f"The setting {setting}", ErrorCode.INVALID_CONFIG)
         if not before and len(self.stored(draft.image)) >= self.count_max:
             text = f"{self.count_max} {self.noun}s have settings, which is the limit. Delete settings that are not needed."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)

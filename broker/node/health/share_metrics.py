@@ -20,6 +20,7 @@ EVENTS = (
     "abandoned",
     "exhausted",
     "dead_lettered",
+    "cancelled",
     "lost",
     "unreadable_time",
 )

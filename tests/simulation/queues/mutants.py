@@ -8,6 +8,7 @@ from broker.shares.ledger import Ledger
 from broker.shares.lines import Lines
 from broker.shares.order import KeyOrder
 from broker.shares.queues import PartitionQueues
+from broker.shares.settings import ShareSettings
 from chronik._kafka.errors import ErrorCode
 from tests.simulation.mutation import Mutant
 
@@ -84,4 +85,32 @@ ORDER_MUTANTS = {
     "order: a failure frees the key": Mutant(_failure_frees_the_key),
     "order: a delivery frees the key": Mutant(_delivery_frees_the_key, "KeyInUse"),
     "order: a free key is not passed on": Mutant(_lines_never_move),
+}
+
+
+def _cancelled_only_on_the_leader():
+    original = Ledger.cancel
+
+    def cancel(ledger, first, stop):
+        result = original(ledger, first, stop)
+        ledger._changed[first] = Run(first, stop)
+        return result
+
+    return [(Ledger, "cancel", cancel)]
+
+
+def _neighbour_is_cancelled():
+    original = Ledger.cancel
+    return [(Ledger, "cancel", lambda ledger, first, stop: original(ledger, first, stop + 1))]
+
+
+def _hastened_job_is_dropped():
+    return [(Ledger, "hasten", lambda ledger, first, stop, _: ledger.cancel(first, stop)[0])]
+
+
+OPERATOR_MUTANTS = {
+    "operators: a cancellation is not replicated": Mutant(_cancelled_only_on_the_leader),
+    "operators: the next job is cancelled, too": Mutant(_neighbour_is_cancelled, "LostFromQueue"),
+    "operators: a job that should run now is dropped": Mutant(_hastened_job_is_dropped, "LostFromQueue"),
+    "operators: a pause is ignored": Mutant(lambda: [(ShareSettings, "pauses", lambda *_: False)], "DeliveredInAPause"),
 }

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from broker.network.turns import CpuMeter
 from broker.node.apis import SERVED_APIS
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.jobs import JobAnswer, JobQuery
+from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
+from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
 from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
 from chronik._kafka.protocol._generated.incremental_alter_configs import AlterableConfig, AlterConfigsResource, IncrementalAlterConfigsRequest
 from tests.simulation.invariants import Broken
@@ -75,3 +80,23 @@ def acknowledge_request(member, epoch, topic_id, partition, acks, **fields):
 def acquired(part):
     """(offset, delivery count) of the records in one partition of a response."""
     return [(offset, one.delivery_count) for one in part.acquired_records for offset in range(one.first_offset, one.last_offset + 1)]
+
+
+def jobs_request(topic, partition, group="g", **fields):
+    query = msgspec.msgpack.encode(JobQuery(topic, partition, **fields))
+    return describe.DescribeShareGroupOffsetsRequest(
+        groups=[describe.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=[], job_query=query)]
+    )
+
+
+def jobs_answer(response):
+    """None after an error."""
+    (group,) = response.groups
+    return None if group.error_code else msgspec.msgpack.decode(group.job_answer, type=JobAnswer)
+
+
+def touch_request(action, topic, topic_id, partition, spans, group="g"):
+    """`spans`: ranges."""
+    offsets = [alter.JobOffsets(first_offset=span.start, last_offset=span.stop - 1) for span in spans]
+    change = alter.JobChange(action=action, topic_name=topic, topic_id=topic_id, partition_index=partition, offsets=offsets)
+    return alter.AlterShareGroupOffsetsRequest(group_id=group, job_changes=[change])

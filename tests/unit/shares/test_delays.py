@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from broker.shares.holds import HOLD_HEADER, TIME_MS_MAX, held_until_ms
 from broker.shares.table import GROUP_BYTES, RUN_BYTES
+from chronik._kafka.holds import HOLD_HEADER, TIME_MS_MAX, held_until_ms
 from chronik._kafka.records.reader import read_batches
 from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench

@@ -8,9 +8,9 @@ from broker.shares.context import EXPIRED
 from broker.shares.cutting import OpenBatch
 from broker.shares.dead_letters import ENABLE
 from broker.shares.freshness import Freshness
-from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from chronik._kafka.protocol._generated.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from chronik._kafka.records.batch import HEADER_BYTES
@@ -51,10 +51,10 @@ def test_nothing_is_dropped_while_the_settings_may_be_stale(monkeypatch):
     bench.configure({"errors.deadletterqueue.topic.name": "dlq.g", "share.retention.hold.enable": "true"})
     monkeypatch.undo()
     bench.wait(3000)
-    assert len(bench.records("dlq.g")) == 1 and bench.jobs() == Jobs(due=1, dead=1)
+    assert len(bench.records("dlq.g")) == 1 and bench.jobs() == Jobs(due=1, dead=1, retrying=1, failed=2)
     bench.configure({"share.retention.hold.enable": "false"})
     bench.wait(5000)
-    assert bench.process.node.base.troubles.counts()["queue_records_lost"] == 1 and bench.jobs() == Jobs(dead=1, lost=1)
+    assert bench.process.node.base.troubles.counts()["queue_records_lost"] == 1 and bench.jobs() == Jobs(dead=1, lost=1, failed=2)
 
 
 def test_deleting_the_records_of_a_group_that_holds_retention_is_no_problem_in_health():
@@ -74,7 +74,7 @@ def test_a_poison_job_repeats_few_others():
     while offsets := list(member.fetch()):
         runs += len(offsets)
         assert not member.acknowledge((offsets[0], offsets[-1], Verdict.RELEASE if 2222 in offsets else Verdict.ACCEPT))
-    assert runs <= 5001 + 500 + 125 + 31 + 7 and bench.jobs() == Jobs(dead=1)
+    assert runs <= 5001 + 500 + 125 + 31 + 7 and bench.jobs() == Jobs(dead=1, done=4999, failed=664)
 
 
 def test_acknowledgements_do_not_count_towards_retention_bytes():
@@ -89,7 +89,7 @@ def test_acknowledgements_do_not_count_towards_retention_bytes():
     bench.wait(2000)
     bench.restart()
     bench.wait(2000)
-    assert sum(one.size_bytes for one in bench.partition().segments()) > 40_000 and bench.jobs() == Jobs(due=2)
+    assert sum(one.size_bytes for one in bench.partition().segments()) > 40_000 and bench.jobs() == Jobs(due=2, done=400)
     bench.produce(value=bytes(30_000))
     bench.until(lambda: bench.jobs().lost)
 
@@ -102,7 +102,7 @@ def test_status_and_age_leave_out_delayed_jobs():
     member.acknowledge((1, 1, Verdict.ACCEPT))
     bench.wait(12_000)
     (report,) = bench.watched().partitions
-    assert (report.status, report.lag_ms, report.jobs) == ("ok", 0, Jobs(delayed=1, unreadable_times=1))
+    assert (report.status, report.lag_ms, report.jobs) == ("ok", 0, Jobs(delayed=1, unreadable_times=1, done=1))
     bench.wait(4000)
     assert bench.watched().status == "ok"
     bench.wait(11_000)

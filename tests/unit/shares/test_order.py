@@ -6,10 +6,10 @@ from broker.partition.commands import CommandQueue
 from broker.shares import loading
 from broker.shares.context import KEY_LIMIT
 from broker.shares.cutting import OpenBatch
-from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs
 from broker.shares.lines import HOT_RECORDS
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.builder import build_batch
@@ -173,7 +173,7 @@ def test_deleted_records_do_not_free_a_key_that_a_member_has():
     assert get(member, (1, RELEASE)) == []
     delete_below(bench, 4)
     assert get(member) == [5]
-    assert bench.jobs() == Jobs(locked=2, lost=3, behind_key=1, hot_key_records=1, hot_key_offset=4)
+    assert bench.jobs() == Jobs(locked=2, lost=3, behind_key=1, hot_key_records=1, hot_key_offset=4, failed=1)
     assert get(member, (0, ACCEPT)) == [4]
 
 
@@ -188,7 +188,7 @@ def test_compaction_takes_records_out_of_a_line():
     bench.wait(15_000)
     assert get(member) == [5]
     assert get(member, (0, ACCEPT)) == [4]
-    assert bench.jobs() == Jobs(locked=3)
+    assert bench.jobs() == Jobs(locked=3, done=1)
 
 
 def test_a_reset_begins_the_order_again():
@@ -250,7 +250,7 @@ def test_switching_off_delivers_all_that_waited(restarts):
         assert not member.acknowledge(*((offset, offset, ACCEPT) for offset in got if offset))
     assert bench.jobs().behind_key == 699
     bench.configure(OFF)
-    assert bench.jobs() == Jobs(due=699, locked=1)
+    assert bench.jobs() == Jobs(due=699, locked=1, done=700)
     if restarts:
         bench.restart()
         member = bench.join()

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from broker.shares.holds import HOLD_HEADER
 from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.sessions import RECONNECT_MS
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.sharing import PREFETCH, RECLAIM_MS, Verdict
 from tests.examples import examples
 from tests.unit.shares.bench import Bench, Member

@@ -1,5 +1,6 @@
 """Pages of runs, and the formats of version 0.2.0."""
 
+from collections import Counter
 from random import Random
 
 import msgspec
@@ -20,7 +21,8 @@ def test_pages_agree_with_a_dictionary(seed, monkeypatch):
         first, cause = 10 * random.randrange(60), random.choice((0, 0, 0, 1, 2))
         if random.random() < (0.05 if step // 200 % 2 else 0.8):
             failures = random.choice((0, 1, 25, 255, 256, FAILURES_MAX))
-            plain[first] = Run(first, first + random.randint(1, 10), failures, 0 if cause else random.randrange(30), cause, random.randrange(4))
+            due_ms, failure = 0 if cause else random.randrange(30), random.choice(("", "", "", "KeyError: ü", "OSError"))
+            plain[first] = Run(first, first + random.randint(1, 10), failures, due_ms, cause, random.randrange(4), failure)
             table.put(plain[first])
         else:
             assert table.pop(first) == plain.pop(first, None)
@@ -32,6 +34,9 @@ def test_pages_agree_with_a_dictionary(seed, monkeypatch):
         assert (list(table), len(table), list(table.dead_runs()), table.first_offset) == (runs, len(runs), dead, min(plain, default=NEVER))
         sums = [sum(run.stop - run.first for run in part) for part in (runs, dead, parked, [run for run in alive if run.due_ms <= 9])]
         assert [table.records, table.dead, table.parked, table.due_records(9)] == sums and list(table.parked_runs()) == parked
+        kinds = Counter((run.state(step % 30), run.failure.partition(":")[0]) for run in runs for _ in range(run.first, run.stop))
+        assert sum((section.tally for section in table.sections(0, NEVER, step % 30)), Counter()) == kinds
+        assert table.failed == sum(run.stop - run.first for run in runs if run.has_failed)
         low, high = step % 600, step % 600 + step % 97 + 1
         assert table.between(low, high) == [run for run in runs if run.stop > low and run.first < high]
         assert table.find(low) == next((run for run in runs if run.first <= low < run.stop), None)
@@ -39,9 +44,10 @@ def test_pages_agree_with_a_dictionary(seed, monkeypatch):
         assert table.earliest() == min(alive, key=lambda run: run.due_ms) if alive else table.earliest_ms == NEVER
 
 
-def test_a_page_that_is_cut_short_is_damage():
+@pytest.mark.parametrize("failure", ["", "OSError"])
+def test_a_page_that_is_cut_short_is_damage(failure):
     table = RunTable()
-    table.put(Run(1, 2))
+    table.put(Run(1, 2, failure=failure))
     (page,) = table.pack()
     for size in range(len(page)):
         with pytest.raises(DamageError):
@@ -52,7 +58,7 @@ def test_the_old_formats_are_read_and_kept_until_a_command_allows_pages():
     log, encode = ShareLog(), msgspec.msgpack.encode
     log.restore(encode([1, 1, {"g": [9, {5: [5, 7, 1, 99, 0], 2: [2, 3, 0, 0, 0]}]}]))
     log.apply(decode_share_command(PREFIX + encode([2, False, [], {"g": [10, [[9, 10, 1, 0, 1]], [2]]}])))
-    assert msgspec.msgpack.decode(log.capture()) == [2, 1, {"g": [10, {5: [5, 7, 1, 99, 0, 0], 9: [9, 10, 1, 0, 1, 0]}, [0, 0, 0]]}]
+    assert msgspec.msgpack.decode(log.capture()) == [2, 1, {"g": [10, {5: [5, 7, 1, 99, 0, 0, ""], 9: [9, 10, 1, 0, 1, 0, ""]}, [0] * 6]}]
     log.apply(decode_share_command(PREFIX + encode([3, False, [], {}, True])))
     log.restore(log.capture())
     assert log.paged and list(log.groups["g"].runs) == [Run(5, 7, 1, 99), Run(9, 10, 1, 0, 1)]

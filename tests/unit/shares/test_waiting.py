@@ -7,10 +7,10 @@ import pytest
 from broker.node.health.share_metrics import waiting_metrics
 from broker.node.parts.consumer_lag import Waiting
 from broker.shares import queues
-from broker.shares.holds import HOLD_HEADER
 from broker.shares.jobs import Jobs
 from broker.shares.keeping import Keeper
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 from struct import Struct
 
-from chronik._kafka.protocol.errors import bad_length, too_many, truncated
+from chronik._kafka.protocol.errors import bad_length, bad_tag, too_many, truncated
 from chronik._kafka.protocol.message import UNSET, Message, Structure
-from chronik._kafka.protocol.primitives import Buffer, read_string_length, read_uvarint, skip_tagged_fields, write_uvarint
+from chronik._kafka.protocol.primitives import Buffer, read_string_length, read_uvarint, skip_tagged_fields, write_tag, write_uvarint
 
 _new = object.__new__
 _ZERO_UUID = bytes(16)
 _S_16s = Struct(">16s")
 _S_16sB = Struct(">16sB")
+_S_16si = Struct(">16si")
+_S_16siB = Struct(">16siB")
 _S_ih = Struct(">ih")
 _S_ihB = Struct(">ihB")
 _S_iqB = Struct(">iqB")
 _S_iqx = Struct(">iqx")
+_S_q = Struct(">q")
+_S_qqB = Struct(">qqB")
+_S_qqx = Struct(">qqx")
 
 
 class AlterShareGroupOffsetsRequestPartition(Structure):
@@ -50,8 +55,49 @@ class AlterShareGroupOffsetsRequestTopic(Structure):
         self.partitions = [] if partitions is UNSET else partitions
 
 
+class JobOffsets(Structure):
+    __slots__ = ("first_offset", "last_offset")
+
+    first_offset: int
+    last_offset: int
+
+    def __init__(
+        self,
+        *,
+        first_offset: int = 0,
+        last_offset: int = 0,
+    ) -> None:
+        self.first_offset = first_offset
+        self.last_offset = last_offset
+
+
+class JobChange(Structure):
+    __slots__ = ("action", "topic_name", "topic_id", "partition_index", "offsets")
+
+    action: str
+    topic_name: str
+    topic_id: bytes
+    partition_index: int
+    offsets: list[JobOffsets]
+
+    def __init__(
+        self,
+        *,
+        action: str = '',
+        topic_name: str = '',
+        topic_id: bytes = _ZERO_UUID,
+        partition_index: int = 0,
+        offsets: list[JobOffsets] = UNSET,
+    ) -> None:
+        self.action = action
+        self.topic_name = topic_name
+        self.topic_id = topic_id
+        self.partition_index = partition_index
+        self.offsets = [] if offsets is UNSET else offsets
+
+
 class AlterShareGroupOffsetsRequest(Message):
-    __slots__ = ("group_id", "topics")
+    __slots__ = ("group_id", "topics", "job_changes")
 
     api_key = 91
     min_version = 0
@@ -60,15 +106,18 @@ class AlterShareGroupOffsetsRequest(Message):
 
     group_id: str
     topics: list[AlterShareGroupOffsetsRequestTopic]
+    job_changes: list[JobChange]
 
     def __init__(
         self,
         *,
         group_id: str = '',
         topics: list[AlterShareGroupOffsetsRequestTopic] = UNSET,
+        job_changes: list[JobChange] = UNSET,
     ) -> None:
         self.group_id = group_id
         self.topics = [] if topics is UNSET else topics
+        self.job_changes = [] if job_changes is UNSET else job_changes
 
 
 class AlterShareGroupOffsetsResponsePartition(Structure):
@@ -110,7 +159,7 @@ class AlterShareGroupOffsetsResponseTopic(Structure):
 
 
 class AlterShareGroupOffsetsResponse(Message):
-    __slots__ = ("throttle_time_ms", "error_code", "error_message", "responses")
+    __slots__ = ("throttle_time_ms", "error_code", "error_message", "responses", "changed_jobs", "running_jobs")
 
     api_key = 91
     min_version = 0
@@ -121,6 +170,8 @@ class AlterShareGroupOffsetsResponse(Message):
     error_code: int
     error_message: str | None
     responses: list[AlterShareGroupOffsetsResponseTopic]
+    changed_jobs: int
+    running_jobs: int
 
     def __init__(
         self,
@@ -129,11 +180,15 @@ class AlterShareGroupOffsetsResponse(Message):
         error_code: int = 0,
         error_message: str | None = None,
         responses: list[AlterShareGroupOffsetsResponseTopic] = UNSET,
+        changed_jobs: int = -1,
+        running_jobs: int = 0,
     ) -> None:
         self.throttle_time_ms = throttle_time_ms
         self.error_code = error_code
         self.error_message = error_message
         self.responses = [] if responses is UNSET else responses
+        self.changed_jobs = changed_jobs
+        self.running_jobs = running_jobs
 
 
 def _decode_alter_share_group_offsets_request_partition_list_v0(buffer, position, size, count):
@@ -189,6 +244,74 @@ def _decode_alter_share_group_offsets_request_topic_list_v0(buffer, position, si
     return items, position
 
 
+def _decode_job_offsets_list_v0(buffer, position, size, count):
+    items = []
+    append = items.append
+    for _ in range(count):
+        first_offset, last_offset, _tags = _S_qqB.unpack_from(buffer, position)
+        position += 17
+        if _tags:
+            position = skip_tagged_fields(buffer, position - 1, size)
+        item = _new(JobOffsets)
+        item.first_offset = first_offset
+        item.last_offset = last_offset
+        append(item)
+    return items, position
+
+
+def _decode_job_change_list_v0(buffer, position, size, count):
+    items = []
+    append = items.append
+    for _ in range(count):
+        _n = buffer[position]
+        position += 1
+        if _n > 127:
+            _n, position = read_string_length(buffer, position - 1)
+        if _n:
+            _end = position + _n - 1
+            if _end > size:
+                raise truncated("JobChange.action", position, _n - 1, size - position)
+            action = buffer[position:_end].decode()
+            position = _end
+        else:
+            raise bad_length("JobChange.action", position, -1)
+        _n = buffer[position]
+        position += 1
+        if _n > 127:
+            _n, position = read_string_length(buffer, position - 1)
+        if _n:
+            _end = position + _n - 1
+            if _end > size:
+                raise truncated("JobChange.topic_name", position, _n - 1, size - position)
+            topic_name = buffer[position:_end].decode()
+            position = _end
+        else:
+            raise bad_length("JobChange.topic_name", position, -1)
+        topic_id, partition_index, _n = _S_16siB.unpack_from(buffer, position)
+        position += 21
+        if _n > 127:
+            _n, position = read_uvarint(buffer, position - 1)
+        if _n:
+            _n -= 1
+            if _n * 17 > size - position:
+                raise too_many("JobChange.offsets", position, _n, size - position)
+            offsets, position = _decode_job_offsets_list_v0(buffer, position, size, _n)
+        else:
+            raise bad_length("JobChange.offsets", position, -1)
+        _tags = buffer[position]
+        position += 1
+        if _tags:
+            position = skip_tagged_fields(buffer, position - 1, size)
+        item = _new(JobChange)
+        item.action = action
+        item.topic_name = topic_name
+        item.topic_id = topic_id
+        item.partition_index = partition_index
+        item.offsets = offsets
+        append(item)
+    return items, position
+
+
 def _decode_alter_share_group_offsets_request_v0(buffer, position, size):
     _n = buffer[position]
     position += 1
@@ -215,11 +338,38 @@ def _decode_alter_share_group_offsets_request_v0(buffer, position, size):
         raise bad_length("AlterShareGroupOffsetsRequest.topics", position, -1)
     _tags = buffer[position]
     position += 1
+    job_changes = []
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("AlterShareGroupOffsetsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("AlterShareGroupOffsetsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                _n = buffer[position]
+                position += 1
+                if _n > 127:
+                    _n, position = read_uvarint(buffer, position - 1)
+                if _n:
+                    _n -= 1
+                    if _n * 24 > size - position:
+                        raise too_many("AlterShareGroupOffsetsRequest.job_changes", position, _n, size - position)
+                    job_changes, position = _decode_job_change_list_v0(buffer, position, size, _n)
+                else:
+                    raise bad_length("AlterShareGroupOffsetsRequest.job_changes", position, -1)
+                if position != _tag_end:
+                    raise bad_tag("AlterShareGroupOffsetsRequest.job_changes", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(AlterShareGroupOffsetsRequest)
     item.group_id = group_id
     item.topics = topics
+    item.job_changes = job_changes
     return item, position
 
 
@@ -248,6 +398,39 @@ def _encode_alter_share_group_offsets_request_topic_list_v0(out, items):
         out.append(0)
 
 
+def _encode_job_offsets_list_v0(out, items):
+    _pack = _S_qqx.pack
+    out += b"".join([_pack(item.first_offset, item.last_offset) for item in items])
+
+
+def _encode_job_change_list_v0(out, items):
+    for item in items:
+        _raw = item.action.encode()
+        _n = len(_raw) + 1
+        if _n < 128:
+            out.append(_n)
+        else:
+            write_uvarint(out, _n)
+        out += _raw
+        _raw = item.topic_name.encode()
+        _n = len(_raw) + 1
+        if _n < 128:
+            out.append(_n)
+        else:
+            write_uvarint(out, _n)
+        out += _raw
+        _items = item.offsets
+        _n = len(_items) + 1
+        if _n < 128:
+            out += _S_16siB.pack(item.topic_id, item.partition_index, _n)
+        else:
+            out += _S_16si.pack(item.topic_id, item.partition_index)
+            write_uvarint(out, _n)
+        if _items:
+            _encode_job_offsets_list_v0(out, _items)
+        out.append(0)
+
+
 def _encode_alter_share_group_offsets_request_v0(out, item):
     _raw = item.group_id.encode()
     _n = len(_raw) + 1
@@ -264,7 +447,25 @@ def _encode_alter_share_group_offsets_request_v0(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_alter_share_group_offsets_request_topic_list_v0(out, _items)
-    out.append(0)
+    if item.job_changes:
+        _count = 0
+        _section = bytearray()
+        if item.job_changes:
+            _count += 1
+            _body = bytearray()
+            _items = item.job_changes
+            _n = len(_items) + 1
+            if _n < 128:
+                _body.append(_n)
+            else:
+                write_uvarint(_body, _n)
+            if _items:
+                _encode_job_change_list_v0(_body, _items)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 AlterShareGroupOffsetsRequest._decoders = (
@@ -369,13 +570,38 @@ def _decode_alter_share_group_offsets_response_v0(buffer, position, size):
         raise bad_length("AlterShareGroupOffsetsResponse.responses", position, -1)
     _tags = buffer[position]
     position += 1
+    changed_jobs = -1
+    running_jobs = 0
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("AlterShareGroupOffsetsResponse's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("AlterShareGroupOffsetsResponse's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                changed_jobs = _S_q.unpack_from(buffer, position)[0]
+                position += 8
+                if position != _tag_end:
+                    raise bad_tag("AlterShareGroupOffsetsResponse.changed_jobs", position, _tag_end)
+            elif _tag == 10001:
+                running_jobs = _S_q.unpack_from(buffer, position)[0]
+                position += 8
+                if position != _tag_end:
+                    raise bad_tag("AlterShareGroupOffsetsResponse.running_jobs", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(AlterShareGroupOffsetsResponse)
     item.throttle_time_ms = throttle_time_ms
     item.error_code = error_code
     item.error_message = error_message
     item.responses = responses
+    item.changed_jobs = changed_jobs
+    item.running_jobs = running_jobs
     return item, position
 
 
@@ -440,7 +666,23 @@ def _encode_alter_share_group_offsets_response_v0(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_alter_share_group_offsets_response_topic_list_v0(out, _items)
-    out.append(0)
+    if item.changed_jobs != -1 or item.running_jobs != 0:
+        _count = 0
+        _section = bytearray()
+        if item.changed_jobs != -1:
+            _count += 1
+            _body = bytearray()
+            _body += _S_q.pack(item.changed_jobs)
+            write_tag(_section, 10000, _body)
+        if item.running_jobs != 0:
+            _count += 1
+            _body = bytearray()
+            _body += _S_q.pack(item.running_jobs)
+            write_tag(_section, 10001, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 AlterShareGroupOffsetsResponse._decoders = (

@@ -41,19 +41,22 @@ class DescribeShareGroupOffsetsRequestTopic(Structure):
 
 
 class DescribeShareGroupOffsetsRequestGroup(Structure):
-    __slots__ = ("group_id", "topics")
+    __slots__ = ("group_id", "topics", "job_query")
 
     group_id: str
     topics: list[DescribeShareGroupOffsetsRequestTopic] | None
+    job_query: bytes
 
     def __init__(
         self,
         *,
         group_id: str = '',
         topics: list[DescribeShareGroupOffsetsRequestTopic] | None = UNSET,
+        job_query: bytes = b'',
     ) -> None:
         self.group_id = group_id
         self.topics = [] if topics is UNSET else topics
+        self.job_query = job_query
 
 
 class DescribeShareGroupOffsetsRequest(Message):
@@ -128,12 +131,13 @@ class DescribeShareGroupOffsetsResponseTopic(Structure):
 
 
 class DescribeShareGroupOffsetsResponseGroup(Structure):
-    __slots__ = ("group_id", "topics", "error_code", "error_message")
+    __slots__ = ("group_id", "topics", "error_code", "error_message", "job_answer")
 
     group_id: str
     topics: list[DescribeShareGroupOffsetsResponseTopic]
     error_code: int
     error_message: str | None
+    job_answer: bytes
 
     def __init__(
         self,
@@ -142,11 +146,13 @@ class DescribeShareGroupOffsetsResponseGroup(Structure):
         topics: list[DescribeShareGroupOffsetsResponseTopic] = UNSET,
         error_code: int = 0,
         error_message: str | None = None,
+        job_answer: bytes = b'',
     ) -> None:
         self.group_id = group_id
         self.topics = [] if topics is UNSET else topics
         self.error_code = error_code
         self.error_message = error_message
+        self.job_answer = job_answer
 
 
 class DescribeShareGroupOffsetsResponse(Message):
@@ -238,11 +244,39 @@ def _decode_describe_share_group_offsets_request_group_list_v0(buffer, position,
             topics = None
         _tags = buffer[position]
         position += 1
+        job_query = b''
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("DescribeShareGroupOffsetsRequestGroup's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("DescribeShareGroupOffsetsRequestGroup's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    _n = buffer[position]
+                    position += 1
+                    if _n > 127:
+                        _n, position = read_uvarint(buffer, position - 1)
+                    if _n:
+                        _end = position + _n - 1
+                        if _end > size:
+                            raise truncated("DescribeShareGroupOffsetsRequestGroup.job_query", position, _n - 1, size - position)
+                        job_query = buffer[position:_end]
+                        position = _end
+                    else:
+                        raise bad_length("DescribeShareGroupOffsetsRequestGroup.job_query", position, -1)
+                    if position != _tag_end:
+                        raise bad_tag("DescribeShareGroupOffsetsRequestGroup.job_query", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(DescribeShareGroupOffsetsRequestGroup)
         item.group_id = group_id
         item.topics = topics
+        item.job_query = job_query
         append(item)
     return items, position
 
@@ -323,7 +357,24 @@ def _encode_describe_share_group_offsets_request_group_list_v0(out, items):
             write_uvarint(out, _n)
         if _items:
             _encode_describe_share_group_offsets_request_topic_list_v0(out, _items)
-        out.append(0)
+        if item.job_query != b'':
+            _count = 0
+            _section = bytearray()
+            if item.job_query != b'':
+                _count += 1
+                _body = bytearray()
+                _raw = item.job_query
+                _n = len(_raw) + 1
+                if _n < 128:
+                    _body.append(_n)
+                else:
+                    write_uvarint(_body, _n)
+                _body += _raw
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_describe_share_group_offsets_request_v0(out, item):
@@ -489,13 +540,41 @@ def _decode_describe_share_group_offsets_response_group_list_v0(buffer, position
             error_message = None
         _tags = buffer[position]
         position += 1
+        job_answer = b''
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("DescribeShareGroupOffsetsResponseGroup's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("DescribeShareGroupOffsetsResponseGroup's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    _n = buffer[position]
+                    position += 1
+                    if _n > 127:
+                        _n, position = read_uvarint(buffer, position - 1)
+                    if _n:
+                        _end = position + _n - 1
+                        if _end > size:
+                            raise truncated("DescribeShareGroupOffsetsResponseGroup.job_answer", position, _n - 1, size - position)
+                        job_answer = buffer[position:_end]
+                        position = _end
+                    else:
+                        raise bad_length("DescribeShareGroupOffsetsResponseGroup.job_answer", position, -1)
+                    if position != _tag_end:
+                        raise bad_tag("DescribeShareGroupOffsetsResponseGroup.job_answer", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(DescribeShareGroupOffsetsResponseGroup)
         item.group_id = group_id
         item.topics = topics
         item.error_code = error_code
         item.error_message = error_message
+        item.job_answer = job_answer
         append(item)
     return items, position
 
@@ -602,7 +681,24 @@ def _encode_describe_share_group_offsets_response_group_list_v0(out, items):
             out += _S_h.pack(item.error_code)
             write_uvarint(out, _n)
         out += _raw
-        out.append(0)
+        if item.job_answer != b'':
+            _count = 0
+            _section = bytearray()
+            if item.job_answer != b'':
+                _count += 1
+                _body = bytearray()
+                _raw = item.job_answer
+                _n = len(_raw) + 1
+                if _n < 128:
+                    _body.append(_n)
+                else:
+                    write_uvarint(_body, _n)
+                _body += _raw
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_describe_share_group_offsets_response_v0(out, item):
@@ -747,13 +843,41 @@ def _decode_describe_share_group_offsets_response_group_list_v1(buffer, position
             error_message = None
         _tags = buffer[position]
         position += 1
+        job_answer = b''
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("DescribeShareGroupOffsetsResponseGroup's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("DescribeShareGroupOffsetsResponseGroup's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    _n = buffer[position]
+                    position += 1
+                    if _n > 127:
+                        _n, position = read_uvarint(buffer, position - 1)
+                    if _n:
+                        _end = position + _n - 1
+                        if _end > size:
+                            raise truncated("DescribeShareGroupOffsetsResponseGroup.job_answer", position, _n - 1, size - position)
+                        job_answer = buffer[position:_end]
+                        position = _end
+                    else:
+                        raise bad_length("DescribeShareGroupOffsetsResponseGroup.job_answer", position, -1)
+                    if position != _tag_end:
+                        raise bad_tag("DescribeShareGroupOffsetsResponseGroup.job_answer", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(DescribeShareGroupOffsetsResponseGroup)
         item.group_id = group_id
         item.topics = topics
         item.error_code = error_code
         item.error_message = error_message
+        item.job_answer = job_answer
         append(item)
     return items, position
 
@@ -860,7 +984,24 @@ def _encode_describe_share_group_offsets_response_group_list_v1(out, items):
             out += _S_h.pack(item.error_code)
             write_uvarint(out, _n)
         out += _raw
-        out.append(0)
+        if item.job_answer != b'':
+            _count = 0
+            _section = bytearray()
+            if item.job_answer != b'':
+                _count += 1
+                _body = bytearray()
+                _raw = item.job_answer
+                _n = len(_raw) + 1
+                if _n < 128:
+                    _body.append(_n)
+                else:
+                    write_uvarint(_body, _n)
+                _body += _raw
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_describe_share_group_offsets_response_v1(out, item):

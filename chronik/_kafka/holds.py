@@ -8,7 +8,9 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from math import ceil
 
-HOLD_HEADER = "chronik.deliver.at"
+from chronik._kafka.sharing import DELIVER_AT
+
+HOLD_HEADER = DELIVER_AT
 VALUE_BYTES_MAX = 100
 TIME_MS_MAX = 253_402_300_800_000
 """The end of the year 9999."""

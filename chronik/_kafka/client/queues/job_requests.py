@@ -1,0 +1,82 @@
+"""The two requests about single jobs of a share group. Both go to its coordinator, and raise ClientError."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import UnsupportedApiError, check
+from chronik._kafka.jobs import ACTION_RECORDS_MAX, JobAction, JobAnswer, JobQuery, Touched
+from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
+from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
+
+_UNSUPPORTED = "this cluster cannot list or change single jobs; that needs Chronik 0.6.0 or later on all nodes"
+
+
+class Targets(NamedTuple):
+    """Jobs of one partition for an action. The id keeps it from a topic that was created again."""
+
+    topic: str
+    topic_id: bytes
+    partition: int
+    offsets: list[range]
+
+    @property
+    def size(self) -> int:
+        return sum(map(len, self.offsets))
+
+
+def ask(client: Client, group: str, query: JobQuery) -> JobAnswer:
+    asked = describe.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=[], job_query=msgspec.msgpack.encode(query))
+    request = describe.DescribeShareGroupOffsetsRequest(groups=[asked])
+
+    def attempt() -> JobAnswer:
+        result = client.coordinator(group).ask(request, describe.DescribeShareGroupOffsetsResponse).groups[0]
+        check(result.error_code, f"jobs of group {group} in {query.topic}-{query.partition}", result.error_message)
+        if not result.job_answer:
+            raise UnsupportedApiError(_UNSUPPORTED)
+        return msgspec.msgpack.decode(result.job_answer, type=JobAnswer)
+
+    return client.retry(attempt)
+
+
+def touch(client: Client, group: str, action: JobAction, targets: Iterable[Targets]) -> Touched:
+    """Act on those of the jobs that are still unfinished. If a request had to be repeated, its jobs may be missing from the counts."""
+    results = [_touch(client, group, action, one, part) for one in targets for part in _parts(one.offsets)]
+    return Touched(sum(one.jobs for one in results), sum(one.running for one in results))
+
+
+def _touch(client: Client, group: str, action: JobAction, place: Targets, offsets: list[range]) -> Touched:
+    spans = [alter.JobOffsets(first_offset=one.start, last_offset=one.stop - 1) for one in offsets]
+    change = alter.JobChange(action=action, topic_name=place.topic, topic_id=place.topic_id, partition_index=place.partition, offsets=spans)
+    request = alter.AlterShareGroupOffsetsRequest(group_id=group, job_changes=[change])
+
+    def attempt() -> Touched:
+        result = client.coordinator(group).ask(request, alter.AlterShareGroupOffsetsResponse)
+        check(result.error_code, f"{action} for jobs of group {group} in {place.topic}-{place.partition}", result.error_message)
+        if result.changed_jobs < 0:
+            raise UnsupportedApiError(_UNSUPPORTED)
+        return Touched(result.changed_jobs, result.running_jobs)
+
+    return client.retry(attempt)
+
+
+def _parts(offsets: Iterable[range]) -> Iterator[list[range]]:
+    """Divide them into the portions that one request may name."""
+    part: list[range] = []
+    room = ACTION_RECORDS_MAX
+    for span in offsets:
+        rest = span
+        while len(rest) >= room:
+            yield [*part, rest[:room]]
+            rest = rest[room:]
+            part = []
+            room = ACTION_RECORDS_MAX
+        if rest:
+            part.append(rest)
+            room -= len(rest)
+    if part:
+        yield part

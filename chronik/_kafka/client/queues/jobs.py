@@ -1,0 +1,201 @@
+"""Finds the unfinished jobs of a share group, for the command, the console, the admin API and tests.
+
+Leaders report states by offset. Keys and values are read and compared here, so a search costs a node no more than a consumer does.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import groupby
+from math import inf
+from typing import NamedTuple
+
+import msgspec
+
+from chronik._clock import monotonic
+from chronik._kafka.client.administration import share_groups
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.queues.job_records import JobRecords
+from chronik._kafka.client.queues.job_requests import Targets, ask
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.holds import held_until_ms
+from chronik._kafka.jobs import END, FAILURES_HEADER, SPANS_MAX, JobAnswer, JobQuery, JobSpan, JobState, short_key
+from chronik._kafka.records.reader import Record
+
+
+class Place(NamedTuple):
+    """The place of a record. Jobs are listed in the order of their places."""
+
+    topic: str
+    partition: int
+    offset: int
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The jobs that are wanted. None matches everything. `exception`: a type as `JobList.counts` names it."""
+
+    states: frozenset[JobState] = frozenset(JobState)
+    topic: str | None = None
+    partition: int | None = None
+    offset: int | None = None
+    key: bytes | None = None
+    exception: str | None = None
+
+
+@dataclass(frozen=True)
+class ListedJob:
+    """One unfinished job. `span` has its state. `blocked_by`: the offset of the job that holds its key."""
+
+    place: Place
+    record: Record
+    span: JobSpan
+    blocked_by: int | None = None
+
+    @property
+    def attempt(self) -> int:
+        """The number of the attempt that runs, or comes next."""
+        earlier = dict(self.record.headers).get(FAILURES_HEADER) or b""
+        return 1 + self.span.failures + (int(earlier[:9]) if earlier.isdigit() else 0)
+
+
+class Page(NamedTuple):
+    """`following`: where the next page begins, None after the last."""
+
+    jobs: list[ListedJob]
+    following: Place | None
+
+
+BEGINNING = Place("", 0, 0)
+
+
+class JobList:
+    """The jobs of a group that match a selection. Raises ClientError.
+
+    `hidden_topics`: those that were left out so far, because the user may not read them.
+    """
+
+    def __init__(self, client: Client, group: str, selection: Selection) -> None:
+        self.hidden_topics: set[str] = set()
+        self._client = client
+        self._group = group
+        self._selection = selection
+        self._partitions = self._find_partitions()
+
+    def counts(self) -> Counter[tuple[JobState, str]]:
+        """Return the jobs by state and exception, whatever their keys. It reads no record, so those that no leader has read count as waiting."""
+        counts: Counter[tuple[JobState, str]] = Counter()
+        for tp in self._partitions:
+            for answer in self._answers(tp, 0, spans_max=0):
+                counts.update({(state, exception): count for state, exception, count in answer.counts})
+        return counts
+
+    def page(self, size: int, start: Place = BEGINNING, seconds: float = inf) -> Page:
+        """Return up to `size` jobs from `start` on. After `seconds` it returns what it has."""
+        until_s = monotonic() + seconds
+        jobs: list[ListedJob] = []
+        following = None
+        for found, reached in self._search(start):
+            jobs += found
+            if len(jobs) > size or monotonic() >= until_s:
+                following = jobs[size].place if len(jobs) > size else reached
+                break
+        by_partition = groupby(jobs[:size], key=lambda job: job.place[:2])
+        return Page([job for tp, own in by_partition for job in self._with_blockers(tp, list(own))], following)
+
+    def targets(self) -> list[Targets]:
+        """Return all jobs, for `job_requests.touch`. So an action changes only what was counted."""
+        found: list[Targets] = []
+        for tp in self._partitions:
+            for answer in self._answers(tp, 0):
+                offsets = _joined(self._offsets(tp, answer))
+                if offsets:
+                    found.append(Targets(tp[0], answer.topic_id, tp[1], offsets))
+        return found
+
+    def _find_partitions(self) -> list[TopicPartition]:
+        wanted = self._selection
+        if wanted.topic is not None and wanted.partition is not None:
+            return [(wanted.topic, wanted.partition)]
+        known = share_groups.positions(self._client, self._group)
+        return sorted((topic, number) for topic, number in known if wanted.topic in (None, topic) and wanted.partition in (None, number))
+
+    def _answers(self, tp: TopicPartition, first: int, spans_max: int = SPANS_MAX) -> Iterator[JobAnswer]:
+        wanted = self._selection
+        first = max(first, wanted.offset or 0)
+        stop = END if wanted.offset is None else wanted.offset + 1
+        while first < stop and tp[0] not in self.hidden_topics:
+            try:
+                answer = ask(self._client, self._group, JobQuery(*tp, first, stop, wanted.states, wanted.exception, spans_max))
+            except RefusedError as error:
+                if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or wanted.topic is not None:
+                    raise
+                self.hidden_topics.add(tp[0])
+                return
+            yield answer
+            first = answer.next_offset
+
+    def _search(self, start: Place) -> Iterator[tuple[list[ListedJob], Place]]:
+        for tp in self._partitions:
+            if tp < start[:2]:
+                continue
+            for answer in self._answers(tp, start.offset if tp == start[:2] else 0):
+                records = JobRecords(self._client, tp, answer)
+                for span in answer.spans:
+                    yield from self._read(tp, records, span, answer.wall_ms)
+
+    def _offsets(self, tp: TopicPartition, answer: JobAnswer) -> Iterator[range]:
+        records = JobRecords(self._client, tp, answer)
+        for span in answer.spans:
+            if self._selection.key is None and not span.is_unread:
+                yield range(span.first, span.stop)
+                continue
+            for jobs, _ in self._read(tp, records, span, answer.wall_ms):
+                yield from (range(job.place.offset, job.place.offset + 1) for job in jobs)
+
+    def _read(self, tp: TopicPartition, records: JobRecords, span: JobSpan, wall_ms: int) -> Iterator[tuple[list[ListedJob], Place]]:
+        """Yield the matches of each batch, and the place after it."""
+        wanted = self._selection
+        offset = span.first
+        while offset < span.stop:
+            batch, offset = records.read(offset, span.stop)
+            found = ((record, _own_span(record, span, wall_ms)) for record in batch if wanted.key in (None, record.key))
+            jobs = [ListedJob(Place(*tp, record.offset), record, own) for record, own in found if own.state in wanted.states]
+            yield jobs, Place(*tp, offset)
+
+    def _with_blockers(self, tp: TopicPartition, jobs: Sequence[ListedJob]) -> Iterator[ListedJob]:
+        keys = list({short_key(job.record.key) for job in jobs if job.record.key is not None and job.span.state == JobState.WAITING})
+        holders: dict[bytes, int] = {}
+        for start in range(0, len(keys), SPANS_MAX):
+            part = keys[start : start + SPANS_MAX]
+            answer = ask(self._client, self._group, JobQuery(*tp, stop=1, states=frozenset(), keys=part))
+            holders.update(zip(part, answer.holders, strict=True))
+        for job in jobs:
+            holder = -1 if job.record.key is None else holders.get(short_key(job.record.key), -1)
+            is_blocked = job.span.state == JobState.WAITING and holder not in (-1, job.place.offset)
+            yield replace(job, blocked_by=holder) if is_blocked else job
+
+
+def _own_span(record: Record, span: JobSpan, wall_ms: int) -> JobSpan:
+    """Only its header shows whether an unread record is delayed."""
+    if span.is_unread and record.headers:
+        with suppress(ValueError):  # the leader will deliver it at once
+            due_ms = held_until_ms(record.headers)
+            if due_ms > wall_ms:
+                return msgspec.structs.replace(span, state=JobState.DELAYED, due_ms=due_ms)
+    return span
+
+
+def _joined(offsets: Iterator[range]) -> list[range]:
+    joined: list[range] = []
+    for one in offsets:
+        if joined and joined[-1].stop == one.start:
+            joined[-1] = range(joined[-1].start, one.stop)
+        else:
+            joined.append(one)
+    return joined
