@@ -1,13 +1,12 @@
 """The client's list of jobs, on a real node."""
 
-
 import time
 from uuid import uuid4
 
 import pytest
 
 from chronik._kafka.client.administration import share_groups
-from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.client.queues.job_requests import touch
 from chronik._kafka.client.queues.jobs import BEGINNING, JobList, Selection
