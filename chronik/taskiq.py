@@ -4,22 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from chronik import _extras
 
 _extras.require("taskiq", "chronik.taskiq")
 
-from taskiq import AckableMessage, AsyncBroker, BrokerMessage
+from taskiq import AckableMessage, AsyncBroker, BrokerMessage, TaskiqMessage, TaskiqMiddleware, TaskiqResult
 
+from chronik._kafka.client.queues.reports import retry_headers
+from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.queues.share_holdings import Job
+from chronik._kafka.jobs import FAILURES_HEADER
+from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import declared
+from chronik._topics.record import Record
 from chronik._topics.running import Running, working
 from chronik._topics.topic import Topic
 from chronik._topics.worker import Worker
 
 __all__ = ["ChronikBroker"]
+
+_announce: ContextVar[Callable[[], Awaitable[None]] | None] = ContextVar("announce", default=None)
+_running: ContextVar[_Task | None] = ContextVar("running", default=None)
 
 
 class ChronikBroker(AsyncBroker):
@@ -35,34 +47,48 @@ class ChronikBroker(AsyncBroker):
         super().__init__()
         self._topic = Topic(queue, bytes, url=url)
         self._concurrency = concurrency
-        self._arrived: asyncio.Queue[AckableMessage] = asyncio.Queue()
+        self._arrived: asyncio.Queue[_Task] | None = None  # None while Taskiq does not listen
+        self._starts = _Starts()
         self._workers: list[Worker] = []
         self._stack = AsyncExitStack()
 
     async def kick(self, message: BrokerMessage) -> None:
         """Store a task. It returns when a majority of the replicas has it on disk."""
         delay = message.labels.get("delay")
-        await self._topic.asend(message.message, delay=None if delay is None else float(delay))
+        task = _running.get()
+        repeated = task if task is not None and task.id == message.task_id else None
+        headers = None if repeated is None or repeated.error is None else retry_headers(repeated.error, repeated.failures + 1)
+        await self._topic.asend(message.message, delay=None if delay is None else float(delay), headers=headers)
+        if repeated is not None:
+            repeated.is_replaced = True
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yield the tasks for this worker. Their locks last until `shutdown`, because Taskiq finishes tasks after it has stopped listening."""
         await self._release()
-        self._arrived = asyncio.Queue()
+        if self._starts not in self.middlewares:
+            self.middlewares[:] = [self._starts, _Errors(), *self.middlewares, _Errors()]
+        arrived = self._arrived = asyncio.Queue()
         self._topic.handler(group=self._topic.name, concurrency=self._concurrency)(self._hold)
-        self._workers = [Worker(declared.pop(), hooks=())]  # `chronik run` must not find it
+        worker = _Worker(declared.pop(), hooks=())  # `chronik run` must not find it
+        self._workers = [worker]
         await self._stack.enter_async_context(working(self._workers))
         watch = asyncio.create_task(Running(self._workers).wait())
-        arrival = asyncio.create_task(self._arrived.get())
+        arrival = asyncio.create_task(arrived.get())
         try:
             while True:
                 await asyncio.wait((arrival, watch), return_when=asyncio.FIRST_COMPLETED)
                 if watch.done():
                     watch.result()
-                yield arrival.result()
-                arrival = asyncio.create_task(self._arrived.get())
+                task = arrival.result()
+                arrival = asyncio.create_task(arrived.get())
+                self._starts.expect(task)
+                yield task.message()
         finally:
-            arrival.cancel()
             watch.cancel()
+            worker.stop_taking()
+            if self._arrived is arrived:
+                self._arrived = None
+            _give_back(arrival, arrived)
 
     async def shutdown(self) -> None:
         """Give back the tasks that are not finished."""
@@ -76,30 +102,119 @@ class ChronikBroker(AsyncBroker):
         self._workers = []
         await self._stack.aclose()
 
-    async def _hold(self, data: bytes) -> None:
-        """Returns when Taskiq acknowledges the task."""
+    async def _hold(self, data: bytes, record: Record[bytes]) -> None:
+        """Returns when Taskiq acknowledges the task. It would also do that for one that it cannot read or does not know, and so lose it."""
+        if self._arrived is None:
+            raise Retry(after=0)
+        try:
+            message = self.formatter.loads(data)
+            message.parse_labels()
+        except Exception as error:
+            raise Reject("Taskiq cannot read the message") from error
+        if self.find_task(message.task_name) is None:
+            raise LookupError(f"this worker has no task {message.task_name!r}; import its module")
+        failures = record.headers.get(FAILURES_HEADER, "")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._arrived.put_nowait(_message(data, done))
-        await done
+        task = _Task(message.task_id, data, int(failures) if failures.isdecimal() else 0, _announce.get(), done)
+        self._arrived.put_nowait(task)
+        try:
+            await done
+        finally:
+            self._starts.forget(task)
 
 
-def _message(data: bytes, done: asyncio.Future[None]) -> AckableMessage:
-    """Taskiq drops a message without an acknowledgement if a middleware fails. That must not keep the task locked for good."""
-    acknowledge = partial(_end, done, None)
-    weakref.finalize(acknowledge, _fail_dropped, done).atexit = False
-    return AckableMessage(data=data, ack=acknowledge)
+@dataclass(eq=False)
+class _Task:
+    """A task that this worker holds. `failures`: those of its earlier records. `announce`: makes a crash count as its attempt.
+
+    `error`: what its function has raised. `is_replaced`: it has been sent again, as a new record.
+    """
+
+    id: str
+    data: bytes
+    failures: int
+    announce: Callable[[], Awaitable[None]] | None
+    done: asyncio.Future[None]
+    error: BaseException | None = None
+    is_replaced: bool = False
+
+    def message(self) -> AckableMessage:
+        """A task that acknowledges itself may do so after its end, for as long as it keeps its context."""
+        acknowledge = partial(self.end, None)
+        weakref.finalize(acknowledge, self._fail_dropped).atexit = False
+        return AckableMessage(data=self.data, ack=acknowledge)
+
+    def end(self, error: BaseException | None) -> None:
+        if self.done.done():
+            return
+        if error is None or self.is_replaced:
+            self.done.set_result(None)
+        else:
+            self.done.set_exception(error if isinstance(error, Exception) else RuntimeError(f"the task has raised {error!r}"))
+
+    def notice_end(self, work: asyncio.Task[Any]) -> None:
+        """Taskiq acknowledges nothing after a middleware has failed."""
+        if self.done.done():
+            return
+        error = asyncio.CancelledError() if work.cancelled() else work.exception() or self.error
+        if error is not None:
+            self.end(error)
+
+    def _fail_dropped(self) -> None:
+        if not self.done.done():
+            with suppress(RuntimeError):  # the loop is closed
+                self.done.get_loop().call_soon_threadsafe(self.end, RuntimeError("Taskiq has dropped the task without an acknowledgement"))
 
 
-def _fail_dropped(done: asyncio.Future[None]) -> None:
-    if not done.done():
-        with suppress(RuntimeError):  # the loop is closed
-            done.get_loop().call_soon_threadsafe(_end, done, RuntimeError("Taskiq has dropped the task without an acknowledgement; see its log"))
+def _give_back(arrival: asyncio.Task[_Task], arrived: asyncio.Queue[_Task]) -> None:
+    """Other workers should not have to wait for these until the running tasks have ended."""
+    if arrival.done() and not arrival.cancelled():
+        arrived.put_nowait(arrival.result())
+    arrival.cancel()
+    while not arrived.empty():
+        arrived.get_nowait().end(Retry(after=0))
 
 
-def _end(done: asyncio.Future[None], error: Exception | None) -> None:
-    if done.done():
-        return
-    if error is None:
-        done.set_result(None)
-    else:
-        done.set_exception(error)
+class _Worker(Worker):
+    """Leaves it to `_Starts` to announce a call, because a task may first wait for a place in Taskiq."""
+
+    async def _begin(self, consumer: ShareConsumer, job: Job) -> None:
+        _announce.set(partial(super()._begin, consumer, job))
+
+
+class _Starts(TaskiqMiddleware):
+    """The first middleware. It finds the task that Taskiq begins, and watches for its end. Those with the same id begin in their order."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._expected: dict[str, list[_Task]] = {}
+
+    def expect(self, task: _Task) -> None:
+        if not task.done.done():
+            self._expected.setdefault(task.id, []).append(task)
+
+    def forget(self, task: _Task) -> None:
+        others = [one for one in self._expected.pop(task.id, ()) if one is not task]
+        if others:
+            self._expected[task.id] = others
+
+    async def pre_execute(self, message: TaskiqMessage) -> TaskiqMessage:
+        work = asyncio.current_task()
+        if work is None or message.task_id not in self._expected:
+            return message
+        task = self._expected[message.task_id][0]
+        self.forget(task)
+        _running.set(task)
+        work.add_done_callback(task.notice_end)
+        if task.announce is not None:
+            await task.announce()
+        return message
+
+
+class _Errors(TaskiqMiddleware):
+    """Notes the exception of a task before another middleware sends a retry. It stands at both ends, so the order of the calls does not matter."""
+
+    def on_error(self, message: TaskiqMessage, result: TaskiqResult[Any], exception: BaseException) -> None:
+        task = _running.get()
+        if task is not None:
+            task.error = exception

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import traceback
 from collections import defaultdict
 from collections.abc import Callable
 from itertools import count
@@ -19,10 +20,11 @@ from chronik._celery.provisioning import Provisioner, ensure_group, ensure_topic
 from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
 from chronik._celery.settings import warn_once
+from chronik._kafka.client.queues.reports import reason_of
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
-from chronik._kafka.client.queues.share_holdings import Job
+from chronik._kafka.client.queues.share_holdings import SUSPECT_DELIVERY, Job
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import Verdict
+from chronik._kafka.sharing import Ending, Verdict
 
 PREFETCH_MAX = 1_000
 """In place of 0, which means no limit. The locks of a partition must be enough for several workers."""
@@ -31,9 +33,10 @@ TRANSIENT = 1
 
 
 class Message(kombu.Message):  # type: ignore[misc]
-    """`begin`, if it is not None, is to be called before the task starts."""
+    """`begin`, if it is not None, is to be called before the task starts. `failure`: why it has failed, as a reason for the broker."""
 
     begin: Callable[[], None] | None = None
+    failure = ""
 
 
 class _Subscription(NamedTuple):
@@ -46,9 +49,11 @@ class _Subscription(NamedTuple):
 
 
 class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
-    """`_unsettled`: for each delivery tag, the function that takes its verdict. `_getters`: the consumers of `basic_get`, by queue.
+    """`_unsettled`: for each delivery tag, the function that takes its verdict, or None to give it back.
 
+    `_getters`: the consumers of `basic_get`, by queue.
     `on_last_delivery`: gets a task that has used up its attempts, in place of its consumer. Celery's worker sets it.
+    Then the leaders count only calls that fail or crash, and the channel applies the group's limit (docs/adr/0136).
     """
 
     def __init__(self, transport: Owner, channel_id: int) -> None:
@@ -65,7 +70,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         """Drop all consumers without a word to the cluster. The child of a fork does that."""
         self._subscriptions: dict[str, _Subscription] = {}
         self._by_topic: dict[str, _Subscription] = {}
-        self._unsettled: dict[int, Callable[[Verdict], None]] = {}
+        self._unsettled: dict[int, Callable[[Verdict | None], None]] = {}
         self._consumer: ShareConsumer | None = None
         self._provisioner: Provisioner | None = None
         self._getters: dict[str, ShareConsumer] = {}
@@ -77,6 +82,8 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         link = self.link
         for tag in list(self._subscriptions):
             self.basic_cancel(tag)
+        if self.on_last_delivery is not None:
+            self._settle_all(None)
         for consumer in filter(None, (self._consumer, *self._getters.values())):
             link.close_consumer(consumer)
         self.reset()
@@ -175,7 +182,13 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._by_topic = {names.topic(one.queue): one for one in self._subscriptions.values() if one.inbox is None}
         if self._consumer is None:
             self._provisioner = Provisioner(names)
+            counts_calls = self.on_last_delivery is not None
+            if counts_calls:
+                with self.link.publisher() as publisher:
+                    self._provisioner.read_limit(publisher.client)
             self._consumer = self.link.open_consumer(self._provisioner)
+            if counts_calls:
+                self._consumer.count_calls(SUSPECT_DELIVERY, 0)
             self._limit()
         self._consumer.subscribe(self._by_topic)
 
@@ -189,19 +202,26 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
                 subscription.callback(self._from_inbox(inbox, subscription.queue, subscription.no_ack))
                 return True
         job = None if self._consumer is None else self._consumer.take()
-        if self._consumer is None or job is None:
-            return False
+        if job is not None:
+            self._deliver_job(job)
+        return job is not None
+
+    def _deliver_job(self, job: Job) -> None:
+        assert self._consumer is not None and self._provisioner is not None
+        if job.ending != Ending.UNKNOWN and self._provisioner.is_beyond_limit(job.delivery):
+            self._consumer.settle(job, Verdict.REJECT, reason="it has used up its attempts, and no worker has reported that to its caller")
+            return
         subscription = self._by_topic[job.source.topic]
         message = self._from_job(self._consumer, job, subscription.queue, subscription.no_ack)
-        is_last = not subscription.no_ack and self._provisioner is not None and self._provisioner.is_last(job.delivery)
+        is_last = not subscription.no_ack and self._provisioner.is_last(job.delivery)
         callback = self.on_last_delivery if is_last and self.on_last_delivery is not None else subscription.callback
         try:
             callback(message)
-        except Exception:
+        except Exception as error:  # a message that Celery cannot even read ends its worker, and must become a dead letter, too
+            message.failure = reason_of(error, traceback.format_exc())
             if message.begin is not None:
-                message.begin()  # a message that Celery cannot even read ends its worker, and must become a dead letter, too
+                message.begin()
             raise
-        return True
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
         link = self.link
@@ -234,12 +254,19 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
     # Messages
 
     def _from_job(self, consumer: ShareConsumer, job: Job, queue: str, no_ack: bool) -> Message:
-        message = self._message(job.record, queue, is_redelivered=job.delivery > 1)
+        message = self._message(job.record, queue, is_redelivered=job.delivery > 1 or job.ending > Ending.NONE)
         if no_ack:
             consumer.settle(job, Verdict.ACCEPT)
             return message
-        self._unsettled[message.delivery_tag] = lambda verdict: consumer.settle(job, verdict)
-        if job.delivery > 1:
+
+        def settle(verdict: Verdict | None) -> None:
+            if verdict is None:
+                consumer.settle(job, Verdict.RELEASE, reason=message.failure, counts=bool(message.failure))
+            else:
+                consumer.settle(job, verdict, reason=None if verdict == Verdict.ACCEPT else message.failure)
+
+        self._unsettled[message.delivery_tag] = settle
+        if job.needs_begin:
             message.begin = lambda: consumer.begin(job)
         return message
 
@@ -248,7 +275,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         message = self._message(record, queue, is_redelivered=False)
         wakeup = self.link.wakeup
 
-        def settle(verdict: Verdict) -> None:
+        def settle(verdict: Verdict | None) -> None:
             if verdict == Verdict.RELEASE:
                 inbox.waiting.appendleft(record)
                 wakeup.set()
@@ -280,10 +307,13 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._settle(delivery_tag, Verdict.RELEASE if requeue else Verdict.REJECT)
 
     def basic_recover(self, requeue: bool = False) -> None:
-        for tag in list(self._unsettled):
-            self._settle(tag, Verdict.RELEASE)
+        self._settle_all(Verdict.RELEASE)
 
-    def _settle(self, tag: int, verdict: Verdict) -> None:
+    def _settle_all(self, verdict: Verdict | None) -> None:
+        for tag in list(self._unsettled):
+            self._settle(tag, verdict)
+
+    def _settle(self, tag: int, verdict: Verdict | None) -> None:
         if self.closed:
             raise RecoverableConnectionError("the channel is closed, and the message has gone back to its queue")
         settle = self._unsettled.pop(tag, None)

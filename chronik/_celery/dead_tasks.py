@@ -12,11 +12,12 @@ from celery import signals, states
 from celery.app.task import Context
 from celery.backends.base import DisabledBackend
 from celery.backends.rpc import RPCBackend
-from celery.exceptions import MaxRetriesExceededError
+from celery.exceptions import InvalidTaskError, MaxRetriesExceededError, NotRegistered
 from kombu.exceptions import ContentDisallowed, DecodeError
 
 from chronik._celery import log
 from chronik._celery.channel import Message
+from chronik._kafka.client.queues.reports import reason_of
 
 RETRY_S = 5.0
 _HEADERS = ("task", "group", "group_index", "root_id", "parent_id", "ignore_result")
@@ -59,8 +60,31 @@ def reject_undecodable(consumer: Any, message: Message, error: Exception) -> Non
     message.reject()
 
 
+def reject_unknown(consumer: Any, body: Any, message: Message, missing: KeyError) -> None:
+    """Around Celery's `on_unknown_task`, which stores the failure without a look at errbacks, chain and chord."""
+    error = NotRegistered(*missing.args)
+    message.failure = reason_of(error)
+    type(consumer).on_unknown_task(consumer, body, message, missing)
+    request = _request(message, with_body=True)
+    if request.errbacks or request.chain or request.chord:
+        fail(consumer.app, request, error)
+
+
+def reject_invalid(consumer: Any, body: Any, message: Message, error: Exception) -> None:
+    """Around Celery's `on_invalid_task`, which reports nothing to the caller."""
+    report(consumer, message, error)
+    type(consumer).on_invalid_task(consumer, body, message, error)
+
+
+def reject_foreign(consumer: Any, body: Any, message: Message) -> None:
+    """The same for `on_unknown_message`."""
+    report(consumer, message, InvalidTaskError("the message is not a task"))
+    type(consumer).on_unknown_message(consumer, body, message)
+
+
 def report(consumer: Any, message: Message, error: Exception) -> None:
     """Do what Celery does for a task whose process was lost. An error in that is logged, and does not end the worker."""
+    message.failure = message.failure or reason_of(error)
     request = _request(message, with_body=True)
     if request.id is None:
         return
@@ -70,13 +94,6 @@ def report(consumer: Any, message: Message, error: Exception) -> None:
         signals.task_failure.send(task, task_id=request.id, exception=error, args=request.args, kwargs=request.kwargs, traceback=None, einfo=None)
     if consumer.event_dispatcher:
         consumer.event_dispatcher.send("task-failed", uuid=request.id, exception=repr(error), traceback=None)
-
-
-def fail_dependents(consumer: Any, message: Message, error: Exception) -> None:
-    """For a task whose failure Celery has reported, but without a look at its errbacks, chain and chord."""
-    request = _request(message, with_body=True)
-    if request.errbacks or request.chain or request.chord:
-        fail(consumer.app, request, error)
 
 
 def fail(app: Any, request: Context, error: Exception) -> None:

@@ -8,8 +8,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
+from celery.exceptions import Retry
 from kombu.utils import json
 
+from chronik._kafka.client.queues.reports import retry_headers
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import DELIVER_AT
 
@@ -32,8 +34,8 @@ class Envelope:
         return "task" in self.headers or bool(self.properties.get("reply_to") and self.properties.get("correlation_id"))
 
 
-def to_record(message: Envelope, now_ms: int) -> Record:
-    """Name and id are repeated in headers of their own, for people and tools that do not know kombu."""
+def to_record(message: Envelope, now_ms: int, error: BaseException | None = None) -> Record:
+    """Name and id are repeated in headers of their own, for people and tools that do not know kombu. `error`: why a retry is sent."""
     task_id = _bytes(message.headers.get("id"))
     rest = {
         "headers": message.headers,
@@ -49,6 +51,9 @@ def to_record(message: Envelope, now_ms: int) -> Record:
         DELIVER_AT: _due(message.headers.get("eta")),
         "kombu": json.dumps(rest, separators=(",", ":")).encode(),
     }
+    retries = message.headers.get("retries")
+    if message.is_task and isinstance(retries, int) and retries > 0:
+        headers.update(retry_headers(error or Retry("the task has asked for another try"), retries))
     body = message.body.encode(message.content_encoding or "utf-8") if isinstance(message.body, str) else message.body
     return Record(0, now_ms, task_id, body, [(name, value) for name, value in headers.items() if value is not None])
 

@@ -20,6 +20,7 @@ from chronik._celery.settings import Settings
 from chronik._forks import PerProcess
 from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.errors import ClientError, RefusedError
+from chronik._kafka.client.queues.reports import member_name
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from chronik._kafka.client.retries import is_retriable
 from chronik._kafka.errors import ErrorCode
@@ -80,7 +81,7 @@ class Link:
     def open_consumer(self, provisioner: Provisioner) -> ShareConsumer:
         names = self.settings.names
         client = self.settings.cluster.client(min(self.settings.cluster.timeout_s, CONSUMER_TIMEOUT_S))
-        consumer = ShareConsumer(client, names.group, provisioner, self.wakeup.set, log)
+        consumer = ShareConsumer(client, names.group, provisioner, self.wakeup.set, log, member_name("celery"))
         self._consumers.append(consumer)
         return consumer
 

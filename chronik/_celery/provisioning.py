@@ -24,7 +24,7 @@ _MESSAGES = _LOG | {"retention.ms": "3600000", "segment.ms": "600000", "retentio
 _BINDINGS = {"cleanup.policy": "compact"}
 _NEEDED = {"share.auto.offset.reset": "earliest"} | KEEPS_JOBS
 _PREFERRED = {DELIVERY_LIMIT: "7", REDELIVERY_BACKOFF: "1000", "share.partition.max.record.locks": "4000"}
-"""Seven deliveries are five attempts at least: the first counts even if the task was only prefetched, and the last reports its failure."""
+"""Seven deliveries are six attempts, because the last one reports the failure."""
 _LIMIT_OF_0_4 = "6"
 DELIVERIES_MIN = 3
 """With a lower limit, the last delivery may be the first attempt."""
@@ -87,8 +87,14 @@ class Provisioner:
         """Whether a task has used up its attempts, by the group's settings of a few seconds ago."""
         return DELIVERIES_MIN <= self._deliveries_max <= delivery
 
+    def is_beyond_limit(self, delivery: int) -> bool:
+        return 0 < self._deliveries_max < delivery
+
     def __call__(self, client: Client, ids: Mapping[str, bytes | None]) -> None:
         self._keep_topics(client, ids)
+        self.read_limit(client)
+
+    def read_limit(self, client: Client) -> None:
         self._deliveries_max = int(GroupSetup(client, self._names.group).value(DELIVERY_LIMIT))
         if self._deliveries_max < DELIVERIES_MIN:
             warn_once(f"callers do not learn of dead tasks; raise {DELIVERY_LIMIT} of the group {self._names.group} to {DELIVERIES_MIN} or more")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Mapping, Sequence
 
@@ -46,7 +47,7 @@ class Publisher:
         private: list[Record] = []
         spots: list[int] = []
         for message in messages:
-            record = to_record(message, now_ms)
+            record = to_record(message, now_ms, sys.exception())  # `retry` publishes inside the task's `except`
             queues = self._bound(message) if message.exchange else {self._named(message)}
             for queue in sorted(queues - {PRIVATE}):
                 self._writer.write(self._names.topic(queue), [record])

@@ -7,17 +7,13 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
-from weakref import WeakValueDictionary, ref
+from weakref import WeakValueDictionary
 
-import celery
 from celery import bootsteps, signals
-from celery.exceptions import InvalidTaskError, NotRegistered, Reject
 
-from chronik._celery import dead_tasks
+from chronik._celery import dead_tasks, endings
 from chronik._celery.channel import Channel, Message
 from chronik._kafka.client.settings.url import SCHEME
-
-_CELERY_REPORTS_REJECTS = celery.VERSION[:2] >= (5, 7)
 
 _received: WeakValueDictionary[str, Message] = WeakValueDictionary()
 """Redelivered messages whose tasks will run in this process, by the id of the task."""
@@ -31,13 +27,21 @@ class DeadTasks(bootsteps.StartStopStep):  # type: ignore[misc]
     """A step of the worker's consumer. It runs for each new connection, before the first task is delivered."""
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
+    _watches_pool = False
 
     def start(self, consumer: Any) -> None:
         channel = consumer.task_consumer.channel
-        if isinstance(channel, Channel):
-            channel.on_last_delivery = partial(dead_tasks.give_up, consumer)
-            consumer.on_decode_error = partial(dead_tasks.reject_undecodable, consumer)
-            consumer.task_consumer.on_decode_error = consumer.on_decode_error
+        if not isinstance(channel, Channel):
+            return
+        channel.on_last_delivery = partial(dead_tasks.give_up, consumer)
+        consumer.on_unknown_task = partial(dead_tasks.reject_unknown, consumer)
+        consumer.on_invalid_task = partial(dead_tasks.reject_invalid, consumer)
+        consumer.on_unknown_message = partial(dead_tasks.reject_foreign, consumer)
+        consumer.on_decode_error = partial(dead_tasks.reject_undecodable, consumer)
+        consumer.task_consumer.on_decode_error = consumer.on_decode_error
+        if not self._watches_pool:
+            self._watches_pool = True
+            endings.watch_pool(consumer)
 
 
 def _on_init(sender: Any, **_: Any) -> None:
@@ -49,10 +53,6 @@ def _on_init(sender: Any, **_: Any) -> None:
     signals.task_received.connect(_on_received)
     signals.task_prerun.connect(_on_start)
     sender.app.steps["consumer"].add(DeadTasks)
-    signals.task_unknown.connect(_on_unknown)
-    signals.task_rejected.connect(_on_unreadable)
-    if not _CELERY_REPORTS_REJECTS:
-        signals.task_received.connect(_watch_for_reject)
 
 
 def _on_received(sender: Any, request: Any, **_: Any) -> None:
@@ -77,27 +77,3 @@ def _on_start(task_id: str, **_: Any) -> None:
     message = _received.pop(task_id, None)
     if message is not None and message.begin is not None:
         message.begin()
-
-
-def _on_unknown(sender: Any, message: Any, name: str, **_: Any) -> None:
-    if isinstance(message, Message):
-        dead_tasks.fail_dependents(sender, message, NotRegistered(name))
-
-
-def _on_unreadable(sender: Any, message: Any, exc: Exception | None, **_: Any) -> None:
-    if isinstance(message, Message):
-        dead_tasks.report(sender, message, exc or InvalidTaskError("the message is not a task"))
-
-
-def _watch_for_reject(sender: Any, request: Any, **_: Any) -> None:
-    if not isinstance(request.message, Message) or not request.task.acks_late:
-        return
-    message, on_failure, watched = request.message, type(request).on_failure, ref(request)
-
-    def report_reject(info: Any, *arguments: Any, **options: Any) -> Any:
-        error = getattr(info.exception, "exc", info.exception)  # billiard wraps it
-        if isinstance(error, Reject) and not error.requeue:
-            dead_tasks.report(sender, message, error)
-        return on_failure(watched(), info, *arguments, **options)
-
-    request.on_failure = report_reject

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, nullcontext
 from enum import StrEnum
 from typing import NamedTuple
 
+from chronik._kafka.client.queues.reports import reason_of
 from chronik._kafka.client.queues.share_holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
@@ -28,7 +29,7 @@ class Outcome(StrEnum):
 
 
 class Decision(NamedTuple):
-    """The end of a failed call. `wait_s`: until the next one. `reason`: for the dead letter."""
+    """The end of a failed call. `wait_s`: until the next one. `reason`: for the list of jobs, or the dead letter."""
 
     outcome: Outcome
     error: BaseException
@@ -44,14 +45,14 @@ def decide(handler: Handler, job: Job, raised: BaseException) -> Decision:
         return Decision(Outcome.POSTPONED, error, error.after)
     if isinstance(error, Reject):
         report(logging.ERROR, handler, job, "has made a dead letter: %r", error, error=error)
-        return Decision(Outcome.DEAD, error, reason=_reason(error))
+        return Decision(Outcome.DEAD, error, reason=described(error))
     if job.delivery >= handler.last_attempt:
         report(logging.ERROR, handler, job, "has failed in its last attempt, and made a dead letter", error=error)
-        return Decision(Outcome.DEAD, error, reason=_reason(error))
+        return Decision(Outcome.DEAD, error, reason=described(error))
     wait_s = handler.wait_s(job.delivery)
     attempt = job.delivery if handler.group.attempts is None else f"{job.delivery} of {handler.group.attempts}"
     report(logging.WARNING, handler, job, "has failed in attempt %s; the next is in %.1f s", attempt, wait_s, error=error)
-    return Decision(Outcome.FAILED, error, wait_s)
+    return Decision(Outcome.FAILED, error, wait_s, described(error))
 
 
 def unwrapped(error: BaseException) -> BaseException:
@@ -99,8 +100,8 @@ def own_sentry_scope() -> AbstractContextManager[object]:
     return _NOTHING if isolation_scope is None else isolation_scope()
 
 
-def _reason(error: BaseException) -> str:
-    """The exception in the first line, for lists, and then its traceback."""
-    described = traceback.TracebackException.from_exception(error)
-    described.stack[:] = [frame for frame in described.stack if os.path.dirname(frame.filename) != os.path.dirname(__file__)]
-    return "".join((*described.format_exception_only(), "\n", *described.format())).rstrip()
+def described(error: BaseException) -> str:
+    """The reason for the broker. Its traceback leaves the worker's own frames out."""
+    trace = traceback.TracebackException.from_exception(error)
+    trace.stack[:] = [frame for frame in trace.stack if os.path.dirname(frame.filename) != os.path.dirname(__file__)]
+    return reason_of(error, "".join(trace.format()))

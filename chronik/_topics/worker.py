@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import socket
 import threading
 import time
 from collections.abc import Sequence
@@ -17,12 +15,12 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any
-from uuid import uuid4
 
 from chronik._clock import monotonic, wall_time
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.queues.provisioning import Provisioner, ensure_topic
+from chronik._kafka.client.queues.reports import member_name, reason_of
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.client.retries import Backoff, is_retriable
@@ -59,7 +57,7 @@ SUSPECT_PAUSE_S = 1.0
 
 
 class Worker:
-    """The member of a group that works for one handler. The test fixture has a subclass."""
+    """The member of a group that works for one handler. Taskiq and the test fixture have subclasses."""
 
     rollout_s = ROLLOUT_S
 
@@ -122,7 +120,7 @@ class Worker:
         self._context = copy_context()
         self._owner = asyncio.current_task()
         provisioner = Provisioner(handler.group.name, create_topic, self._ensure_group, None, log)
-        member = f"{socket.gethostname()[:64]}:{os.getpid()}:{handler.name[:100]}:{uuid4().hex[:12]}"
+        member = member_name(handler.name)
         consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, provisioner, self._call_for_jobs, log, member)
         self._consumer = consumer
         self.errors = consumer.errors
@@ -130,13 +128,17 @@ class Worker:
         consumer.count_calls(handler.last_attempt, round(1000 * (handler.timeout_s or 0)))
         consumer.subscribe([handler.topic])
 
+    def stop_taking(self) -> None:
+        """Give back the jobs that have not begun."""
+        self._is_stopping = True
+        if self._consumer is not None:
+            self._consumer.subscribe(())
+
     async def stop(self) -> None:
         """Give back the jobs that have not begun, and wait for the others unless they are stuck. If it is cancelled, so are they."""
-        self._is_stopping = True
         consumer = self._consumer
         try:
-            if consumer is not None:
-                consumer.subscribe(())
+            self.stop_taking()
             while self._calls.keys() - self.timeouts.stuck:
                 await asyncio.wait(self._calls.values(), timeout=AHEAD_S)
         finally:
@@ -284,10 +286,13 @@ class Worker:
             consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * SUSPECT_PAUSE_S), counts=False)
             return
         try:
-            await self._caller.on_thread(consumer.begin, job)
+            await self._begin(consumer, job)
             await self._call(consumer, call)
         finally:
             SUSPECTS_TURN.leave(call)
+
+    async def _begin(self, consumer: ShareConsumer, job: Job) -> None:
+        await self._caller.on_thread(consumer.begin, job)
 
     async def _call(self, consumer: ShareConsumer, call: Call) -> None:
         handler = self.handler
@@ -342,14 +347,14 @@ class Worker:
         if age_s >= self.rollout_s:
             return decide(self.handler, job, error)
         report(logging.WARNING, self.handler, job, "leaves the value to a newer version: %s", error)
-        return Decision(Outcome.POSTPONED, error, max(ROLLOUT_PAUSE_S, age_s / 10))
+        return Decision(Outcome.POSTPONED, error, max(ROLLOUT_PAUSE_S, age_s / 10), reason_of(error))
 
     def _fail(self, consumer: ShareConsumer, call: Call, error: BaseException) -> None:
         if call.is_overdue and isinstance(error, asyncio.CancelledError):  # in a hook
             error = self.handler.timeout_error().with_traceback(error.__traceback__)
         self._caller.maybe_reconnect_django()
         context = copy_context() if call.context is None else call.context
-        decision = Decision(Outcome.FAILED, error, self.handler.wait_s(call.job.delivery))
+        decision = Decision(Outcome.FAILED, error, self.handler.wait_s(call.job.delivery), reason_of(error))
         try:
             decision = context.run(decide, self.handler, call.job, error)
         finally:  # the application's logging may fail, too
@@ -357,7 +362,8 @@ class Worker:
 
     def _give_back(self, consumer: ShareConsumer, call: Call) -> None:
         delay_ms = round(1000 * (self._threads_end_in_s or 0))
-        release = partial(consumer.settle, call.job, Verdict.RELEASE, delay_ms=delay_ms, counts=call.is_overdue)
+        reason = reason_of(self.handler.timeout_error()) if call.is_overdue else None
+        release = partial(consumer.settle, call.job, Verdict.RELEASE, reason=reason, delay_ms=delay_ms, counts=call.is_overdue)
         if call.on_thread is not None and self._threads_end_in_s is None:
             call.on_thread.add_done_callback(lambda _: release())
         else:
@@ -370,6 +376,7 @@ class Worker:
             return
         counts = decision.outcome == Outcome.FAILED
         leader_would_give_up = counts and job.ending == Ending.UNKNOWN and job.delivery >= self._delivery_limit
-        consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * decision.wait_s), counts=counts and not leader_would_give_up)
+        delay_ms = round(1000 * decision.wait_s)
+        consumer.settle(job, Verdict.RELEASE, reason=decision.reason, delay_ms=delay_ms, counts=counts and not leader_would_give_up)
         if leader_would_give_up:
             report(logging.WARNING, self.handler, job, "goes on without counting attempts, until the cluster's upgrade to 0.6.0 is finalized")

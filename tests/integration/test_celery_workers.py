@@ -84,11 +84,11 @@ def test_every_part_goes_on_after_all_nodes_were_killed(kafka_cluster, tmp_path)
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_a_task_that_kills_its_workers_is_a_dead_letter_and_prefetched_ones_live(kafka, tmp_path, pool):
     with Shop(kafka, tmp_path, worker_prefetch_multiplier=10, result_backend="rpc://") as shop:
-        kafka.configure_group(shop.group, {"share.delivery.count.limit": 4, "share.redelivery.backoff.ms": 0})
+        kafka.configure_group(shop.group, {"share.delivery.count.limit": 3, "share.redelivery.backoff.ms": 0})
         result = shop.send("poison", "poison", link_error=errback(shop, "poison"))
         for number in range(5):
             shop.send("work", number)
-        for attempt in range(3):
+        for attempt in range(3):  # the first crash is not counted
             shop.start(f"victim{attempt}", pool, "--concurrency", "1", *QUIET)
             assert shop.workers[f"victim{attempt}"].wait(PATIENCE_S) == -signal.SIGKILL
         shop.start("last", pool, "--concurrency", "1", *QUIET)

@@ -1,6 +1,5 @@
 """The programs of the guide and the README run as they are printed, and mypy checks their users."""
 
-import asyncio
 import re
 import subprocess
 import sys
@@ -60,26 +59,6 @@ def test_the_guides_taskiq_worker(kafka, tmp_path):
             worker.terminate()
             assert worker.wait(PATIENCE_S) == 0
     assert "bob" not in (tmp_path / "log").read_text() and "Traceback" not in (tmp_path / "log").read_text()
-
-
-async def test_a_task_that_taskiq_drops_or_leaves_unfinished_comes_again(kafka):
-    taskiq = pytest.importorskip("taskiq")
-    from chronik.taskiq import ChronikBroker
-
-    broker = ChronikBroker()
-    await broker.kick(taskiq.BrokerMessage(task_id="1", task_name="greet", message=b"task", labels={}))
-    messages = broker.listen()
-    await anext(messages)
-    waiting = asyncio.ensure_future(anext(messages))
-    held = await asyncio.wait_for(waiting, PATIENCE_S)
-    await messages.aclose()
-    await broker.shutdown()
-    assert held.data == b"task" and kafka.lag("taskiq") == 1
-    messages = broker.listen()
-    (await asyncio.wait_for(anext(messages), PATIENCE_S)).ack()
-    await messages.aclose()
-    await broker.shutdown()
-    assert kafka.lag("taskiq") == 0
 
 
 def test_mypy_finds_wrong_values_and_handlers(shared_kafka, tmp_path):

@@ -373,3 +373,20 @@ def test_failures_reach_sentry_and_structlog_with_their_own_context(kafka, tmp_p
     assert logged == [(number, number) for number in range(5) for _ in range(3)]
     events = sorted((one["sentry"], list(one["tags"])) for one in lines if "sentry" in one)
     assert events == [(str(number), [f"tenant{number}"]) for number in range(5) for _ in ("first", "last")]
+
+
+async def test_each_release_after_a_failed_call_has_its_reason(kafka, released):
+    @chronik.Topic("kinds", Literal["error", "syntax", "hang", "later"]).handler(group="g", timeout=0.1, backoff=600)
+    async def work(kind):
+        if kind == "hang":
+            await asyncio.Event().wait()
+        if kind == "syntax":
+            compile("1 +", "template", "eval")
+        raise KeyError("sku") if kind == "error" else chronik.Retry(after=600)
+
+    chronik.Topic("kinds", Literal["error", "syntax", "hang", "later", "new"]).send_many(["error", "syntax", "hang", "later", "new"])
+    async with chronik.running(work):
+        await kafka.async_wait_for(lambda: len(released) == 5)
+    kinds = [released[offset].partition(":")[0].rpartition(".")[2] for offset in range(5)]
+    assert kinds == ["KeyError", "SyntaxError", "TimeoutError", "", "InvalidValueError"]
+    assert released[0].startswith("KeyError: 'sku'\n\nTraceback")

@@ -1,5 +1,6 @@
 """The application. Its tasks write what they do into a file, which survives their worker."""
 
+import asyncio
 import ctypes
 import json
 import os
@@ -7,11 +8,14 @@ import signal
 import time
 
 from celery import Celery, shared_task
-from celery.exceptions import Reject
+from celery.backends.base import DisabledBackend
+from celery.exceptions import Ignore, Reject
+from celery.signals import worker_init
 from kombu import Queue
 from kombu.common import Broadcast
 
 import chronik.celery  # noqa: F401
+from chronik._kafka.client.queues.share_consumer import ShareConsumer
 
 SETTINGS = "SHOP_SETTINGS"
 JOURNAL = "SHOP_JOURNAL"
@@ -89,6 +93,54 @@ def lost(self, name):
     """Kills its own process of the pool."""
     note("start", name, self)
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+ERRORS = {
+    "failure": ValueError("no"),
+    "ignore": Ignore(),
+    "reject": Reject("no"),
+    "requeue": Reject("later", requeue=True),
+    "exit": SystemExit(3),
+    "cancelled": asyncio.CancelledError(),
+    "memory": MemoryError(),
+}
+
+
+class BrokenBackend(DisabledBackend):
+    def store_result(self, *arguments, **options):
+        raise OSError("the backend is down")
+
+
+@shared_task(name="end", bind=True, acks_late=True, reject_on_worker_lost=True, autoretry_for=[KeyError], max_retries=2, default_retry_delay=0)
+def end(self, name):
+    note("start", name, self)
+    if name == "retry":
+        raise KeyError("sku")
+    if name.endswith("limit"):
+        time.sleep(600)
+    if name in ERRORS and not self.request.delivery_info["redelivered"]:
+        raise ERRORS[name]
+
+
+@shared_task(name="unstored", bind=True, acks_late=True, backend=BrokenBackend(Celery(set_as_current=False)))
+def unstored(self, name):
+    note("start", name, self)
+    if self.request.delivery_info["redelivered"]:
+        raise Ignore
+
+
+@worker_init.connect
+def note_verdicts(**_):
+    settle = ShareConsumer.settle
+
+    def note_and_settle(consumer, job, verdict, **options):
+        line = {"event": verdict.name.lower(), "name": (job.record.key or b"").decode(), "attempt": job.delivery, **options}
+        with open(os.environ[JOURNAL], "a") as journal:
+            journal.write(json.dumps(line) + "\n")
+        settle(consumer, job, verdict, **options)
+
+    if JOURNAL in os.environ:
+        ShareConsumer.settle = note_and_settle
 
 
 @shared_task(name="errback")

@@ -1,0 +1,140 @@
+"""Each way in which a task of Taskiq can end settles it, and only its own failures use up its attempts."""
+
+import asyncio
+import sys
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+
+import chronik
+from tests.conditions import WAIT_S
+from tests.topics.support import reasons, started
+
+taskiq = pytest.importorskip("taskiq")
+tasks = chronik.Topic("taskiq", bytes)
+
+
+@pytest.fixture
+def broker():
+    from chronik.taskiq import ChronikBroker
+
+    return ChronikBroker()
+
+
+@asynccontextmanager
+async def receiving(broker):
+    """Taskiq's own worker."""
+    from taskiq.receiver import Receiver
+
+    finish = asyncio.Event()
+    listening = asyncio.create_task(Receiver(broker, max_async_tasks=10).listen(finish))
+    try:
+        yield
+    finally:
+        finish.set()
+        await listening
+        await broker.shutdown()
+
+
+async def attempts_of_the_rest(kafka):
+    found = {}
+    await kafka.async_run(tasks.handler(group="taskiq")(lambda _, record: found.update({record.offset: record.attempt})))
+    return [found[offset] for offset in sorted(found)]
+
+
+async def test_each_ending_settles_its_task(kafka, broker, released):
+    calls = Counter()
+    errors = {"failure": OSError(), "retry": KeyError("sku"), "exit": SystemExit(), "cancelled": asyncio.CancelledError()}
+    broker.add_middlewares(taskiq.SimpleRetryMiddleware())
+    own_context = taskiq.TaskiqDepends(taskiq.Context)
+
+    @broker.task("end")
+    async def end(name, context=own_context):
+        calls[name] += 1
+        if name in errors:
+            raise errors[name]
+        if name == "timeout":
+            await asyncio.Event().wait()
+        if name == "reject":
+            context.reject()
+        if name == "requeue" and calls[name] == 1:
+            await context.requeue()
+
+    await broker.kick(broker.formatter.dumps(taskiq.TaskiqMessage(task_id="1", task_name="new", labels={}, args=[], kwargs={})))
+    await tasks.asend(b"no task")
+    names = ["success", "timeout", "reject", "requeue", *errors]
+    labels = {"retry": {"retry_on_error": True}, "timeout": {"timeout": 0.1}}
+    for name in names:
+        await end.kicker().with_labels(**labels.get(name, {})).kiq(name)
+    async with receiving(broker):
+        await kafka.async_wait_for(lambda: calls == Counter([*names, "requeue", "retry", "retry"]) and kafka.lag("taskiq") == 1)
+        assert released[0].startswith("LookupError: this worker has no task 'new'")
+        broker.task("new")(lambda: calls.update(["new"]))
+        await kafka.async_wait_for(lambda: calls["new"] and kafka.lag("taskiq") == 0)
+    assert "Taskiq cannot read the message" in reasons(kafka, "taskiq", 1)[0]
+    marks = [(one.headers["chronik.failure"], one.headers["chronik.failures"]) for one in tasks.read() if "chronik.failure" in one.headers]
+    assert marks == [("KeyError: 'sku'", "1"), ("KeyError: 'sku'", "2")]
+
+
+@pytest.mark.parametrize("step", ["pre_execute", "on_error", "post_execute"])
+async def test_a_task_whose_middleware_fails_comes_again(kafka, broker, released, step):
+    def fail_once(self, message, *_):
+        if not released:
+            raise OSError("no database")
+        return message
+
+    broker.add_middlewares(type("Failing", (taskiq.TaskiqMiddleware,), {step: fail_once})())
+    await broker.task("divide")(lambda: 1 / 0).kiq()
+    async with receiving(broker):
+        await kafka.async_wait_for(lambda: released and kafka.lag("taskiq") == 0)
+    assert released[0].startswith("OSError: no database\n\nTraceback")
+
+
+async def test_a_task_that_is_dropped_has_failed_but_not_one_that_a_shutdown_leaves_unfinished(kafka, broker):
+    await broker.task("nothing")(lambda: None).kiq()
+    messages = broker.listen()
+    await anext(messages)
+    held = await asyncio.wait_for(anext(messages), WAIT_S)
+    await messages.aclose()
+    await broker.shutdown()
+    held.ack()
+    assert await attempts_of_the_rest(kafka) == [2]
+
+
+async def test_a_worker_that_stops_gives_its_waiting_tasks_back_at_once(kafka, broker, released):
+    for _ in range(4):
+        await broker.task("nothing")(lambda: None).kiq()
+    messages = broker.listen()
+    running = await anext(messages)
+    await messages.aclose()
+    await kafka.async_wait_for(lambda: released.keys() == {1, 2, 3})
+    running.ack()
+    await broker.shutdown()
+    assert await attempts_of_the_rest(kafka) == [1] * 3
+
+
+CRASHING = """
+import asyncio, os
+from taskiq.receiver import Receiver
+from chronik.taskiq import ChronikBroker
+
+broker = ChronikBroker()
+
+@broker.task("crash")
+async def crash():
+    await asyncio.sleep(0.5)
+    os._exit(9)
+
+asyncio.run(Receiver(broker, max_async_tasks=1).listen(asyncio.Event()))
+"""
+
+
+@pytest.mark.slow
+async def test_a_crash_costs_the_tasks_that_wait_for_a_place_no_attempt(kafka, broker, tmp_path):
+    for _ in range(4):
+        await broker.task("crash")(lambda: None).kiq()
+    for _ in range(2):
+        with started(tmp_path, kafka.celery_url(), sys.executable, "-c", CRASHING) as process:
+            assert process.wait(WAIT_S) == 9
+    assert sorted(await attempts_of_the_rest(kafka)) == [1, 1, 1, 2]
