@@ -163,7 +163,12 @@ def _share_fetch(request: StructSchema, response: StructSchema) -> Roots:
     return _notes(request, _after(response, "responses.partitions.acquired_records", _own(_field("is_urgent", "bool"))))
 
 
+def _safe_replicas(request: StructSchema, response: StructSchema) -> Roots:
+    return _after(request, "validate_only", _own(_field("wants_safe_replicas", "bool", 5))), response
+
+
 _OWN_FIELDS = {
+    "CreateTopicsRequest": _safe_replicas,
     "AlterShareGroupOffsetsRequest": _job_changes,
     "DescribeShareGroupOffsetsRequest": _job_queries,
     "ShareAcknowledgeRequest": _notes,

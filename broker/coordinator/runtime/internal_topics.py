@@ -42,6 +42,10 @@ class InternalTopics:
         if result.error not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{name} could not be created: {result.message or result.error.name}")
 
+    def awaited_nodes(self) -> int:
+        """The seeds of a cluster that may still be forming, or 0. In one that has had groups, missing nodes were removed."""
+        return 0 if GROUPS_TOPIC in self._image().topics else self._brokers_expected()
+
     def definition(self, name: str) -> NewTopic:
         """Return the settings for creating a topic automatically: Kafka's for an internal topic, the defaults for any other."""
         settings = self._settings

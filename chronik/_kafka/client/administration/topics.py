@@ -76,9 +76,13 @@ def create(client: Client, name: str, partitions: int, replicas: int, config: Ma
     return client.retry(known)
 
 
-def request_creation(client: Client, topic: create_topics.CreatableTopic, validate_only: bool = False) -> create_topics.CreatableTopicResult:
-    """Does not wait for leaders."""
-    request = create_topics.CreateTopicsRequest(topics=[topic], timeout_ms=client.timeout_ms, validate_only=validate_only)
+def request_creation(
+    client: Client, topic: create_topics.CreatableTopic, validate_only: bool = False, wants_safe_replicas: bool = False
+) -> create_topics.CreatableTopicResult:
+    """Does not wait for leaders. `wants_safe_replicas`: the default is three with three nodes, unless the operator has chosen one."""
+    request = create_topics.CreateTopicsRequest(
+        topics=[topic], timeout_ms=client.timeout_ms, validate_only=validate_only, wants_safe_replicas=wants_safe_replicas
+    )
 
     def attempt() -> create_topics.CreatableTopicResult:
         answer = client.controller().ask(request, create_topics.CreateTopicsResponse).topics[0]

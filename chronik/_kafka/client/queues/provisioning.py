@@ -37,8 +37,9 @@ def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
 def request_topic(client: Client, name: str, partitions: int, config: Mapping[str, str]) -> None:
     """Create a topic unless it exists. Does not wait for its leaders. `partitions`: -1 for the brokers' default."""
     configs = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
+    topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=-1, assignments=[], configs=configs)
     try:
-        topics.request_creation(client, CreatableTopic(name=name, num_partitions=partitions, replication_factor=-1, assignments=[], configs=configs))
+        topics.request_creation(client, topic, wants_safe_replicas=True)
     except RefusedError as error:
         if error.code != ErrorCode.TOPIC_ALREADY_EXISTS:
             raise

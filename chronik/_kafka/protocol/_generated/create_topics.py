@@ -12,6 +12,7 @@ _new = object.__new__
 _ZERO_UUID = bytes(16)
 _S_16sh = Struct(">16sh")
 _S_16shB = Struct(">16shB")
+_S_t = Struct(">?")
 _S_tbtB = Struct(">?b?B")
 _S_tbtx = Struct(">?b?x")
 _S_h = Struct(">h")
@@ -20,7 +21,6 @@ _S_hh = Struct(">hh")
 _S_i = Struct(">i")
 _S_it = Struct(">i?")
 _S_itB = Struct(">i?B")
-_S_itx = Struct(">i?x")
 _S_iB = Struct(">iB")
 _S_ih = Struct(">ih")
 _S_ihB = Struct(">ihB")
@@ -86,7 +86,7 @@ class CreatableTopic(Structure):
 
 
 class CreateTopicsRequest(Message):
-    __slots__ = ("topics", "timeout_ms", "validate_only")
+    __slots__ = ("topics", "timeout_ms", "validate_only", "wants_safe_replicas")
 
     api_key = 19
     min_version = 2
@@ -96,6 +96,7 @@ class CreateTopicsRequest(Message):
     topics: list[CreatableTopic]
     timeout_ms: int
     validate_only: bool
+    wants_safe_replicas: bool
 
     def __init__(
         self,
@@ -103,10 +104,12 @@ class CreateTopicsRequest(Message):
         topics: list[CreatableTopic] = UNSET,
         timeout_ms: int = 60000,
         validate_only: bool = False,
+        wants_safe_replicas: bool = False,
     ) -> None:
         self.topics = [] if topics is UNSET else topics
         self.timeout_ms = timeout_ms
         self.validate_only = validate_only
+        self.wants_safe_replicas = wants_safe_replicas
 
 
 class CreatableTopicConfigs(Structure):
@@ -297,6 +300,7 @@ def _decode_create_topics_request_v2(buffer, position, size):
     item.topics = topics
     item.timeout_ms = timeout_ms
     item.validate_only = validate_only
+    item.wants_safe_replicas = False
     return item, position
 
 
@@ -485,12 +489,30 @@ def _decode_create_topics_request_v5(buffer, position, size):
         raise bad_length("CreateTopicsRequest.topics", position, -1)
     timeout_ms, validate_only, _tags = _S_itB.unpack_from(buffer, position)
     position += 6
+    wants_safe_replicas = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("CreateTopicsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("CreateTopicsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                wants_safe_replicas = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("CreateTopicsRequest.wants_safe_replicas", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(CreateTopicsRequest)
     item.topics = topics
     item.timeout_ms = timeout_ms
     item.validate_only = validate_only
+    item.wants_safe_replicas = wants_safe_replicas
     return item, position
 
 
@@ -570,7 +592,19 @@ def _encode_create_topics_request_v5(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_creatable_topic_list_v5(out, _items)
-    out += _S_itx.pack(item.timeout_ms, item.validate_only)
+    out += _S_it.pack(item.timeout_ms, item.validate_only)
+    if item.wants_safe_replicas:
+        _count = 0
+        _section = bytearray()
+        if item.wants_safe_replicas:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.wants_safe_replicas)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 CreateTopicsRequest._decoders = (
