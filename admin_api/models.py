@@ -200,7 +200,10 @@ class Waiting(BaseModel):
 
 
 class GroupSummary(BaseModel):
-    """`status`: ok, warning, rewound, stalled or stopped. `lag`: unread records. `lag_ms`: age of the oldest one."""
+    """`status`: ok, warning, failing, paused, rewound, stalled or stopped. `lag`: unread records. `lag_ms`: age of the oldest one.
+
+    `open_letters`: dead letters of a share group that are neither resent nor discarded.
+    """
 
     group: str
     state: str
@@ -208,6 +211,8 @@ class GroupSummary(BaseModel):
     lag: int
     lag_ms: int
     waiting: list[Waiting] = []
+    open_letters: int = 0
+    paused_topics: list[str] = []
 
 
 class Jobs(BaseModel):
@@ -215,6 +220,7 @@ class Jobs(BaseModel):
 
     `dead`, `lost` and `unreadable_times` count since the group began or was reset. `behind_key` ones wait for an earlier record of their key;
     `hot_key_records` of them have the same key as the one at `hot_key_offset`, which is -1 if none waits.
+    `retrying` ones are also delayed or due. `done`, `failed` (attempts) and `cancelled` count as `dead` does.
     """
 
     due: int
@@ -227,6 +233,10 @@ class Jobs(BaseModel):
     behind_key: int = 0
     hot_key_records: int = 0
     hot_key_offset: int = -1
+    retrying: int = 0
+    done: int = 0
+    failed: int = 0
+    cancelled: int = 0
 
 
 class PartitionLag(BaseModel):
@@ -241,8 +251,11 @@ class PartitionLag(BaseModel):
 
 
 class GroupLag(GroupSummary):
+    """`history`: of a share group's last hours. A point has the time in ms, the totals of done jobs and failed attempts, and the waiting jobs."""
+
     partitions: list[PartitionLag]
     cluster_id: str
+    history: list[list[int]] = []
 
 
 class Step(BaseModel):

@@ -46,6 +46,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     `overdue_ms`: the longest that a delayed record has been due. `due_offset`: the first due record without a delay, -1 if there is none.
     `obstacle`: the `Obstacle` that the leader has found, if any. It is text, because a later version may know more.
     `long_running_offset`: the oldest locked record if members have only renewed their locks for long, otherwise -1.
+    `repeated`: records that repeat a failed job, as Celery's retries do, since this leader began.
     Version 0.2.0 sends and reads the first six fields.
     """
 
@@ -61,3 +62,4 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     stalled: bool = False
     obstacle: str = ""
     long_running_offset: int = -1
+    repeated: int = 0

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import NamedTuple
 
 from chronik._kafka.records.reader import Record
 
 HEADER_PREFIX = "__dlq.errors."
 MESSAGE_HEADER = HEADER_PREFIX + "message"
+COUNT_HEADER = HEADER_PREFIX + "delivery.count"
 RESENT_FOR = HEADER_PREFIX + "resent.for"
 """Not in Kafka: the group whose dead letter this record repeats. The other groups have had the original."""
+TICKET_HEADER = HEADER_PREFIX + "resent.ticket"
+"""Not in Kafka: "TICKET TIMESTAMP TOPIC". The ticket stands for the letter. The rest tells its copy from a record that has inherited the headers."""
+PROGRESS_SUFFIX = ".resent"
+"""Until the upgrade to 0.6.0 is finalized, the consumer group with this suffix stores how far a share group's letters are resent."""
+LETTER_HOLD = "errors.deadletterqueue.retention.hold.enable"
+"""A setting of topics."""
 
 
 class Origin(NamedTuple):
@@ -30,6 +38,14 @@ def origin_of(record: Record) -> Origin | None:
     return origin if 0 < len(topic) < 250 and origin.partition >= 0 and 0 <= origin.offset < 1 << 63 else None
 
 
+def reason_of(letter: Record) -> str:
+    return (dict(letter.headers).get(MESSAGE_HEADER) or b"").decode(errors="replace")
+
+
+def has_content(letter: Record) -> bool:
+    return letter.key is not None or letter.value is not None
+
+
 def unmarked(record: Record) -> Record:
     return record._replace(headers=tuple(header for header in record.headers if not header[0].startswith(HEADER_PREFIX)))
 
@@ -37,6 +53,32 @@ def unmarked(record: Record) -> Record:
 def resent(record: Record, group: str) -> Record:
     """A dead letter of `group`, or its original, as it goes back into its topic."""
     return record._replace(headers=(*unmarked(record).headers, (RESENT_FOR, group.encode())))
+
+
+def with_ticket(copy: Record, topic: str, letter: Record, source: tuple[bytes, int]) -> Record:
+    """Mark a `resent` record for `topic`. `source`: topic id and partition of its letter."""
+    identity = b"%b %d %d %d" % (*source, letter.offset, letter.timestamp)
+    ticket = int.from_bytes(blake2b(identity, digest_size=7).digest(), "big")
+    return copy._replace(headers=(*copy.headers, (TICKET_HEADER, f"{ticket} {copy.timestamp} {topic}".encode())))
+
+
+class Copy(NamedTuple):
+    """A record that repeats a dead letter of `group`."""
+
+    offset: int
+    group: str
+    ticket: int
+
+
+def copy_of(record: Record, topic: str, batch_ms: int) -> Copy | None:
+    """None for any other record. `batch_ms`: the first timestamp of its batch, which stays the sender's in a topic with LogAppendTime."""
+    headers = dict(record.headers)
+    group = headers.get(RESENT_FOR)
+    ticket, _, seal = (headers.get(TICKET_HEADER) or b"").partition(b" ")
+    if group is None or not ticket.isdigit():
+        return None
+    is_own = any(seal == f"{time_ms} {topic}".encode() for time_ms in (record.timestamp, batch_ms))
+    return Copy(record.offset, group.decode(errors="replace"), int(ticket[:18])) if is_own else None
 
 
 def is_for_another_group(record: Record, group: str) -> bool:

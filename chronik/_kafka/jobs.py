@@ -19,6 +19,8 @@ ACTION_RECORDS_MAX = 2_000
 KEY_BYTES_MAX = 64
 HEADLINE_CHARACTERS_MAX = 200
 EXCEPTION_CHARACTERS_MAX = 80
+LABEL_CHARACTERS = 12
+"""A leader stores the group of a letter in so many characters before its exception."""
 FAILURE_HEADER, FAILURES_HEADER = "chronik.failure", "chronik.failures"
 """Of a record that repeats a failed job, as Celery's retries do: the exception, and the number of failed attempts."""
 
@@ -40,6 +42,19 @@ class JobAction(StrEnum):
     CANCEL = "cancel"
 
 
+class LetterAction(StrEnum):
+    RESEND = "resend"
+    DISCARD = "discard"
+
+
+class LetterState(StrEnum):
+    OPEN = "open"
+    RESENT = "resent"
+    DISCARDED = "discarded"
+    CLOSED = "closed"
+    """Resent or discarded, so many actions ago that the leader has forgotten which."""
+
+
 def short_key(key: bytes) -> bytes:
     """Return a key as leaders know it: a long one by its hash."""
     return key if len(key) <= KEY_BYTES_MAX else blake2b(key, digest_size=32).digest()
@@ -55,10 +70,16 @@ def exception_of(headline: str) -> str:
     return headline[:EXCEPTION_CHARACTERS_MAX].partition(":")[0]
 
 
+def letter_exception(reason: str) -> str:
+    """Return the type, by which dead letters are grouped."""
+    return exception_of(headline_of(reason))[: EXCEPTION_CHARACTERS_MAX - LABEL_CHARACTERS]
+
+
 class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):
     """Asks for the jobs of a partition from offset `first` to before `stop` that have one of `states`, and `exception` unless that is None.
 
     With a `spans_max` of 0, it asks for their counts. `keys`: it asks which record holds each of these short keys.
+    `letters`: it asks for the group's open letters in a dead-letter topic. With partition -1, it asks only for `JobAnswer.letter_topic`.
     """
 
     topic: str
@@ -69,6 +90,7 @@ class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):
     exception: str | None = None
     spans_max: int = SPANS_MAX
     keys: list[bytes] = []
+    letters: bool = False
 
 
 class JobSpan(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -90,7 +112,10 @@ class JobSpan(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class JobAnswer(msgspec.Struct, frozen=True):
-    """Covers the offsets of the query below `next_offset`. `counts`: jobs by state and exception. `holders`: an offset or -1 for each key."""
+    """Covers the offsets of the query below `next_offset`. `counts`: jobs by state and exception. `holders`: an offset or -1 for each key.
+
+    `letter_topic`: the topic of the query if it has letters of any group, otherwise the group's own. `letter_state`: in the answer about one letter.
+    """
 
     topic_id: bytes
     wall_ms: int
@@ -99,6 +124,8 @@ class JobAnswer(msgspec.Struct, frozen=True):
     spans: list[JobSpan] = []
     counts: list[tuple[JobState, str, int]] = []
     holders: list[int] = []
+    letter_topic: str = ""
+    letter_state: LetterState | None = None
 
 
 class Touched(msgspec.Struct, frozen=True):

@@ -22,12 +22,21 @@ class LagStatus(IntEnum):
     OK = 0
     WARNING = 1
     """It commits newer offsets, but its lag never shrinks."""
-    REWOUND = 2
+    FAILING = 2
+    """A share group has open dead letters, or jobs that only fail."""
+    PAUSED = 3
+    """An operator has paused a share group."""
+    REWOUND = 4
     """It has committed an older offset than before, and has not caught up since."""
-    STALLED = 3
+    STALLED = 5
     """It commits the same offset again and again, although there are newer records."""
-    STOPPED = 4
+    STOPPED = 6
     """There are unread records, and it commits nothing."""
+
+    @property
+    def metric(self) -> int:
+        """The value of `chronik_consumer_status`, on which alerts rely. Failing and paused groups have that of a warning."""
+        return {LagStatus.OK: 0, LagStatus.REWOUND: 2, LagStatus.STALLED: 3, LagStatus.STOPPED: 4}.get(self, 1)
 
 
 class Commit(NamedTuple):

@@ -41,7 +41,8 @@ class Diagnostics:
 
     async def groups(self) -> Sequence[Json]:
         """Lag and status of all consumer groups, without their partitions."""
-        return [{name: value for name, value in msgspec.to_builtins(one).items() if name != "partitions"} for one in await self._member().lags.find()]
+        found = msgspec.to_builtins(await self._member().lags.find())
+        return [{name: value for name, value in one.items() if name not in ("partitions", "history")} for one in found]
 
     async def group(self, name: str) -> Json:
         """Lag and status of one consumer group, with its partitions."""

@@ -172,7 +172,7 @@ def _consumers(watch: ConsumerLag) -> Iterator[Family]:
     seconds: list[Sample] = []
     status: list[Sample] = []
     for group in watch.groups.values():
-        status.append(Sample({"group": group.group}, LagStatus[group.status.upper()]))
+        status.append(Sample({"group": group.group}, LagStatus[group.status.upper()].metric))
         for topic, partitions in groupby(group.partitions, key=lambda one: one.topic):
             lags = list(partitions)
             labels = {"group": group.group, "topic": topic}

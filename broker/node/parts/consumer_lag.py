@@ -25,6 +25,7 @@ from broker.replicas.ends import End, PartitionEnds
 from broker.shares.jobs import Jobs
 from broker.shares.positions import Positions
 from broker.shares.service import ShareService
+from broker.shares.trend import Point
 from broker.shares.unread import topics_by_named_group, topics_of, with_unread
 from broker.shares.watching import judge
 from chronik._kafka.sharing import Obstacle
@@ -68,7 +69,10 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class GroupLag(msgspec.Struct, frozen=True):
-    """`state`: that of the group's members, as in Kafka. `lag`: sum, `lag_ms`: maximum, `status`: the worst of all partitions."""
+    """`state`: that of the group's members, as in Kafka. `lag`: sum, `lag_ms`: maximum, `status`: the worst of all partitions.
+
+    A share group with `open_letters` is at least failing. Only the answer about one group has its `history`.
+    """
 
     group: str
     state: str
@@ -77,6 +81,9 @@ class GroupLag(msgspec.Struct, frozen=True):
     lag_ms: int
     partitions: tuple[PartitionLag, ...] = ()
     waiting: tuple[Waiting, ...] = ()
+    open_letters: int = 0
+    paused_topics: tuple[str, ...] = ()
+    history: tuple[Point, ...] = ()
 
 
 class _Watched(msgspec.Struct):
@@ -271,7 +278,7 @@ class GroupLags:
         """One group with its partitions, or for "" all groups without them."""
         groups = self._own()
         if not group:
-            return [msgspec.structs.replace(one, partitions=()) for one in groups.values()]
+            return [msgspec.structs.replace(one, partitions=(), history=()) for one in groups.values()]
         return [groups[group]] if group in groups else []
 
     async def find(self, group: str = "") -> list[GroupLag]:

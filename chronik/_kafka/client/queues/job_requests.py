@@ -9,7 +9,7 @@ import msgspec
 
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import UnsupportedApiError, check
-from chronik._kafka.jobs import ACTION_RECORDS_MAX, JobAction, JobAnswer, JobQuery, Touched
+from chronik._kafka.jobs import ACTION_RECORDS_MAX, JobAction, JobAnswer, JobQuery, LetterAction, Touched
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
 
@@ -32,10 +32,11 @@ class Targets(NamedTuple):
 def ask(client: Client, group: str, query: JobQuery) -> JobAnswer:
     asked = describe.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=[], job_query=msgspec.msgpack.encode(query))
     request = describe.DescribeShareGroupOffsetsRequest(groups=[asked])
+    place = f" in {query.topic}-{query.partition}" if query.partition >= 0 else ""
 
     def attempt() -> JobAnswer:
         result = client.coordinator(group).ask(request, describe.DescribeShareGroupOffsetsResponse).groups[0]
-        check(result.error_code, f"jobs of group {group} in {query.topic}-{query.partition}", result.error_message)
+        check(result.error_code, f"jobs of group {group}{place}", result.error_message)
         if not result.job_answer:
             raise UnsupportedApiError(_UNSUPPORTED)
         return msgspec.msgpack.decode(result.job_answer, type=JobAnswer)
@@ -43,13 +44,18 @@ def ask(client: Client, group: str, query: JobQuery) -> JobAnswer:
     return client.retry(attempt)
 
 
-def touch(client: Client, group: str, action: JobAction, targets: Iterable[Targets]) -> Touched:
+def touch(client: Client, group: str, action: JobAction | LetterAction, targets: Iterable[Targets]) -> Touched:
     """Act on those of the jobs that are still unfinished. If a request had to be repeated, its jobs may be missing from the counts."""
-    results = [_touch(client, group, action, one, part) for one in targets for part in _parts(one.offsets)]
+    results = [_touch(client, group, action, one, part) for one in targets for part in portions(one.offsets, ACTION_RECORDS_MAX)]
     return Touched(sum(one.jobs for one in results), sum(one.running for one in results))
 
 
-def _touch(client: Client, group: str, action: JobAction, place: Targets, offsets: list[range]) -> Touched:
+def check_action(client: Client, group: str, action: LetterAction, place: Targets) -> None:
+    """Raise the error with which the action would be refused."""
+    _touch(client, group, action, place, [])
+
+
+def _touch(client: Client, group: str, action: JobAction | LetterAction, place: Targets, offsets: list[range]) -> Touched:
     spans = [alter.JobOffsets(first_offset=one.start, last_offset=one.stop - 1) for one in offsets]
     change = alter.JobChange(action=action, topic_name=place.topic, topic_id=place.topic_id, partition_index=place.partition, offsets=spans)
     request = alter.AlterShareGroupOffsetsRequest(group_id=group, job_changes=[change])
@@ -64,17 +70,17 @@ def _touch(client: Client, group: str, action: JobAction, place: Targets, offset
     return client.retry(attempt)
 
 
-def _parts(offsets: Iterable[range]) -> Iterator[list[range]]:
-    """Divide them into the portions that one request may name."""
+def portions(offsets: Iterable[range], size: int) -> Iterator[list[range]]:
+    """Divide them into portions of at most `size` offsets."""
     part: list[range] = []
-    room = ACTION_RECORDS_MAX
+    room = size
     for span in offsets:
         rest = span
         while len(rest) >= room:
             yield [*part, rest[:room]]
             rest = rest[room:]
             part = []
-            room = ACTION_RECORDS_MAX
+            room = size
         if rest:
             part.append(rest)
             room -= len(rest)

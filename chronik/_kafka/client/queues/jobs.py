@@ -113,7 +113,7 @@ class JobList:
         found: list[Targets] = []
         for tp in self._partitions:
             for answer in self._answers(tp, 0):
-                offsets = _joined(self._offsets(tp, answer))
+                offsets = joined(self._offsets(tp, answer))
                 if offsets:
                     found.append(Targets(tp[0], answer.topic_id, tp[1], offsets))
         return found
@@ -191,11 +191,11 @@ def _own_span(record: Record, span: JobSpan, wall_ms: int) -> JobSpan:
     return span
 
 
-def _joined(offsets: Iterator[range]) -> list[range]:
-    joined: list[range] = []
+def joined(offsets: Iterator[range]) -> list[range]:
+    spans: list[range] = []
     for one in offsets:
-        if joined and joined[-1].stop == one.start:
-            joined[-1] = range(joined[-1].start, one.stop)
+        if spans and spans[-1].stop == one.start:
+            spans[-1] = range(spans[-1].start, one.stop)
         else:
-            joined.append(one)
-    return joined
+            spans.append(one)
+    return spans

@@ -1,14 +1,13 @@
-"""Sends the dead letters of a share group back to where they came from.
-
-A consumer group stores how far that has come. After an interruption a letter can be sent twice, but none is left out.
-"""
+"""Writes the jobs of dead letters back to where they came from. Everything here raises ClientError."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from itertools import groupby
+from typing import Self
 
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client
@@ -16,62 +15,102 @@ from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import TOO_LARGE, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.dead_letters import Origin, origin_of, resent
+from chronik._kafka.client.queues.provisioning import find_topic
+from chronik._kafka.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_ticket
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.compression import Codec
 from chronik._kafka.records.reader import Record
 
-PROGRESS_SUFFIX = ".resent"
 CODECS = (Codec.NONE, Codec.GZIP, Codec.ZSTD)
 """A job may fit into its topic only when it is compressed. Every client can read gzip, so it comes before zstd."""
 
 
 @dataclass
 class Resent:
-    """`missing`: letters without a copy whose record is deleted, and those from a partition that the group does not read."""
+    """`missing`: letters without a copy whose record is deleted, and those from a partition that the group does not read.
+
+    `last_place`: topic, partition and offset of the last copy.
+    """
 
     count: int = 0
     missing: list[Origin] = field(default_factory=list)
+    last_place: tuple[str, int, int] | None = None
+
+
+class Resender:
+    """Writes copies for one group, and adds the letters that it leaves out to `result`. A context manager."""
+
+    def __init__(self, client: Client, group: str, result: Resent, dry_run: bool) -> None:
+        self._client = client
+        self._group = group
+        self._result = result
+        self._dry_run = dry_run
+        self._tps = share_groups.positions(client, group)
+        if not self._tps:
+            raise RefusedError(f"dead letters of group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "it reads no topic; start one of its consumers first")
+        self._stack = ExitStack()
+        self._producers = [self._stack.enter_context(Producer(client, codec)) for codec in CODECS]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def send(self, letters: Iterable[Record], source: tuple[bytes, int] | None = None, edited: Record | None = None) -> list[int]:
+        """Return the offsets of the letters whose jobs are written. `source`: their topic id and partition, if the copies get tickets."""
+        now_ms = round(1000 * time.time())
+        copies: dict[TopicPartition, dict[object, Record]] = {}
+        sent = []
+        for origin, letter, job in self._jobs(letters, edited):
+            copy = resent(job, self._group)._replace(timestamp=now_ms)
+            if source is not None:
+                copy = with_ticket(copy, origin.topic, letter, source)
+            identity = origin.offset, job.key, job.value  # after a failure, a job can have two letters
+            copies.setdefault(origin[:2], {}).setdefault(identity, copy)
+            sent.append(letter.offset)
+        if not self._dry_run:
+            for tp, own in copies.items():
+                self._result.last_place = (*tp, _write(self._producers, tp, list(own.values())))
+        return sent
+
+    def _jobs(self, letters: Iterable[Record], edited: Record | None) -> Iterator[tuple[Origin, Record, Record]]:
+        own = [(origin, letter) for letter in letters if (origin := origin_of(letter)) is not None and origin.group == self._group]
+        stored = {} if edited else originals(self._client, [origin for origin, letter in own if origin[:2] in self._tps and not has_content(letter)])
+        for origin, letter in own:
+            job = edited or (letter if has_content(letter) else stored.get(origin))
+            if job is None or origin[:2] not in self._tps:
+                self._result.missing.append(origin)
+            else:
+                yield origin, letter, job
 
 
 def resend(client: Client, group: str, topic: str, dry_run: bool) -> Resent:
-    """Send the letters that are in `topic` now and were not sent before."""
-    with ExitStack() as stack:
-        producers = [stack.enter_context(Producer(client, codec)) for codec in CODECS]
-        return _resend(client, producers, group, topic, dry_run)
+    """For a cluster without states of letters: send those in `topic` that were not sent before.
 
-
-def _resend(client: Client, producers: Sequence[Producer], group: str, topic: str, dry_run: bool) -> Resent:
-    result, tps = Resent(), share_groups.positions(client, group)
-    if not tps:
-        raise RefusedError(f"dead letters of group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "it reads no topic; start one of its consumers first")
-    for number, end_offset, letters in _unsent(client, group, topic):
-        by_partition: dict[TopicPartition, list[tuple[Origin, Record]]] = {}
-        for letter in letters:
-            if (origin := origin_of(letter)) is not None and origin.group == group:
-                by_partition.setdefault((origin.topic, origin.partition), []).append((origin, letter))
-        for tp, own in by_partition.items():
-            jobs = _jobs(client, tp, own) if tp in tps else {}
-            result.missing += [origin for origin, _ in own if origin.offset not in jobs]
-            result.count += len(jobs)
-            if jobs and not dry_run:
-                now_ms = round(1000 * time.time())
-                _write(producers, tp, [resent(job, group)._replace(timestamp=now_ms) for job in jobs.values()])
-        if not dry_run:
-            groups.commit(client, group + PROGRESS_SUFFIX, {(topic, number): end_offset})
+    A consumer group stores how far that has come. After an interruption a letter can be sent twice, but none is left out.
+    """
+    result = Resent()
+    with Resender(client, group, result, dry_run) as resender:
+        for number, end_offset, letters in _unsent(client, group, topic):
+            result.count += len(resender.send(letters))
+            if not dry_run:
+                groups.commit(client, group + PROGRESS_SUFFIX, {(topic, number): end_offset})
     return result
 
 
-def _write(producers: Sequence[Producer], tp: TopicPartition, jobs: list[Record]) -> None:
+def _write(producers: Sequence[Producer], tp: TopicPartition, jobs: list[Record]) -> int:
+    """Returns the offset of the last job."""
     for producer in producers:
         delivery = producer.send(tp[0], jobs, [tp[1]] * len(jobs))
         try:
             delivery.result()
-            return
+            break
         except RefusedError as error:
             if error.code not in TOO_LARGE or producer is producers[-1]:
                 raise
         jobs = jobs[sum(one.records for one in delivery.written) :]
+    return max(one.first_offset + one.records - 1 for one in delivery.written)
 
 
 def _unsent(client: Client, group: str, topic: str) -> Iterator[tuple[int, int, list[Record]]]:
@@ -84,14 +123,18 @@ def _unsent(client: Client, group: str, topic: str) -> Iterator[tuple[int, int, 
             yield number, found[-1][1].offset + 1, [record for _, record in found]
 
 
-def _jobs(client: Client, tp: TopicPartition, letters: Sequence[tuple[Origin, Record]]) -> dict[int, Record]:
-    """The records of the letters, by their offset. Where a letter has no copy, the record is read from its partition."""
-    jobs = {origin.offset: letter for origin, letter in letters if letter.key is not None or letter.value is not None}
-    wanted = {origin.offset for origin, _ in letters} - jobs.keys()
-    if wanted:
-        reader, reached = Reader(client, tp[0], [tp[1]]), -1
-        for offset in sorted(wanted):
-            if offset > reached and (found := next(reader.read({tp[1]: offset}, follow=False), None)):
-                jobs |= {record.offset: record for _, record in found if record.offset in wanted}
+def originals(client: Client, origins: Iterable[Origin]) -> dict[Origin, Record]:
+    """Return those of the records that still exist."""
+    jobs: dict[Origin, Record] = {}
+    for (name, number), own in groupby(sorted(origins), key=lambda origin: origin[:2]):
+        topic = find_topic(client, name)
+        if topic is None or number >= len(topic.partitions):
+            continue
+        wanted = {origin.offset: origin for origin in own}
+        reader = Reader(client, name, [number])
+        reached = -1
+        for offset in wanted:
+            if offset > reached and (found := next(reader.read({number: offset}, follow=False), None)):
+                jobs |= {wanted[record.offset]: record for _, record in found if record.offset in wanted}
                 reached = found[-1][1].offset
     return jobs

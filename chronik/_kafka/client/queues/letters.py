@@ -1,0 +1,242 @@
+"""Lists, resends and discards the open dead letters of a share group (docs/adr/0140). Everything here raises ClientError.
+
+A letter is closed after its copy is written, so none is lost. All copies of a letter have the same ticket, and the group gets only the first.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+from math import inf
+from typing import NamedTuple
+
+from chronik._clock import monotonic
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import RefusedError, UnsupportedApiError
+from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.queues.job_records import JobRecords
+from chronik._kafka.client.queues.job_requests import Targets, ask, check_action, portions, touch
+from chronik._kafka.client.queues.jobs import BEGINNING, Place, Selection, joined
+from chronik._kafka.client.queues.provisioning import find_topic
+from chronik._kafka.client.queues.resending import Resender, Resent, originals
+from chronik._kafka.dead_letters import COUNT_HEADER, Origin, has_content, origin_of, reason_of, unmarked
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.jobs import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception
+from chronik._kafka.records.reader import Record
+
+RESEND_LETTERS_MAX = 500
+RESEND_BYTES = 8 << 20
+"""Letters are closed after so many, or so many bytes. A leader remembers ten times as many tickets."""
+
+
+@dataclass(frozen=True)
+class Letter:
+    """One open letter. `place` is in the dead-letter topic. `record`: the job, without key and value if neither the letter nor its topic has it.
+
+    `reason`: with its traceback. `time_ms`: when the job was given up.
+    """
+
+    place: Place
+    origin: Origin
+    record: Record
+    attempts: int
+    reason: str
+    time_ms: int
+
+
+class LetterPage(NamedTuple):
+    """`following`: where the next page begins, None after the last."""
+
+    letters: list[Letter]
+    following: Place | None
+
+
+class LetterList:
+    """The open letters of a group that match a selection, whatever its states.
+
+    If the selection names a dead-letter topic, its partition and offset are those of the letter. Otherwise they are those of the job.
+    `topic`: the group's dead-letter topic, or "". `hidden_topics`: those that were left out so far, because the user may not read them.
+    """
+
+    def __init__(self, client: Client, group: str, selection: Selection) -> None:
+        self.hidden_topics: set[str] = set()
+        self.topic = ask(client, group, JobQuery(selection.topic or "", -1, letters=True)).letter_topic
+        self._client = client
+        self._group = group
+        names_letters = selection.topic == self.topic
+        self._places = selection if names_letters else Selection()
+        self._wanted = replace(selection, topic=None, partition=None, offset=None) if names_letters else selection
+        self._filters_origins = (self._wanted.topic, self._wanted.partition, self._wanted.offset) != (None, None, None)
+
+    def counts(self) -> Counter[str]:
+        """Return the letters by exception, whatever their keys. It reads them only if the selection names the place of their jobs."""
+        counts: Counter[str] = Counter()
+        for tp, answer in self._answers(BEGINNING, SPANS_MAX if self._filters_origins else 0):
+            counts.update({exception: count for _, exception, count in answer.counts})
+            for records, _ in _read(self._client, tp, answer):
+                counts.update(letter_exception(one.reason) for one in self._from_origin(tp, records))
+        return counts
+
+    def page(self, size: int, start: Place = BEGINNING, seconds: float = inf) -> LetterPage:
+        """Return up to `size` letters from `start` on. After `seconds` it returns what it has."""
+        until_s = monotonic() + seconds
+        letters: list[Letter] = []
+        for tp, answer in self._answers(start):
+            for records, reached in _read(self._client, tp, answer):
+                letters += self._matches(tp, records)
+                if len(letters) > size:
+                    return LetterPage(letters[:size], letters[size].place)
+                if monotonic() >= until_s:
+                    return LetterPage(letters, Place(*tp, reached))
+        return LetterPage(letters, None)
+
+    def targets(self) -> list[Targets]:
+        """Return all letters, for `resend` and `discard`. So an action changes only what was counted."""
+        found = (Targets(tp[0], answer.topic_id, tp[1], joined(self._offsets(tp, answer))) for tp, answer in self._answers(BEGINNING))
+        return [one for one in found if one.offsets]
+
+    def _answers(self, start: Place, spans_max: int = SPANS_MAX) -> Iterator[tuple[TopicPartition, JobAnswer]]:
+        offset = self._places.offset
+        try:
+            for tp in self._partitions(start):
+                first = max(start.offset if tp == start[:2] else 0, offset or 0)
+                offsets = range(first, END if offset is None else offset + 1)
+                for answer in _answers(self._client, self._group, tp, offsets, self._wanted.exception, spans_max):
+                    yield tp, answer
+        except RefusedError as error:
+            if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or self._places.topic is not None:
+                raise
+            self.hidden_topics.add(self.topic)
+
+    def _partitions(self, start: Place) -> list[TopicPartition]:
+        found = find_topic(self._client, self.topic) if self.topic else None
+        tps = [(self.topic, number) for number in range(len(found.partitions) if found else 0)]
+        return [tp for tp in tps if tp >= start[:2] and self._places.partition in (None, tp[1])]
+
+    def _offsets(self, tp: TopicPartition, answer: JobAnswer) -> Iterator[range]:
+        if self._wanted.key is None and not self._filters_origins:
+            yield from (range(span.first, span.stop) for span in answer.spans)
+            return
+        for records, _ in _read(self._client, tp, answer):
+            yield from (range(one.place.offset, one.place.offset + 1) for one in self._matches(tp, records))
+
+    def _from_origin(self, tp: TopicPartition, records: Iterable[Record]) -> Iterator[Letter]:
+        wanted = self._wanted.topic, self._wanted.partition, self._wanted.offset
+        for record in records:
+            origin = origin_of(record)
+            if origin is not None and all(part in (None, actual) for part, actual in zip(wanted, origin[:3], strict=True)):
+                count = dict(record.headers).get(COUNT_HEADER) or b""
+                attempts = int(count[:9]) if count.isdigit() else 0
+                yield Letter(Place(*tp, record.offset), origin, unmarked(record), attempts, reason_of(record), record.timestamp)
+
+    def _matches(self, tp: TopicPartition, records: Iterable[Record]) -> list[Letter]:
+        letters = list(self._from_origin(tp, records))
+        jobs = self._originals([one.origin for one in letters if not has_content(one.record)])
+        completed = (replace(one, record=jobs[one.origin]) if one.origin in jobs else one for one in letters)
+        return [one for one in completed if self._wanted.key in (None, one.record.key)]
+
+    def _originals(self, origins: list[Origin]) -> dict[Origin, Record]:
+        jobs: dict[Origin, Record] = {}
+        for topic in {one.topic for one in origins} - self.hidden_topics:
+            try:
+                jobs |= originals(self._client, [one for one in origins if one.topic == topic])
+            except RefusedError as error:
+                if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                    raise
+                self.hidden_topics.add(topic)
+        return jobs
+
+
+def resend(client: Client, group: str, targets: Iterable[Targets], edited: Record | None = None, dry_run: bool = False) -> Resent:
+    """Run the jobs of those letters again that are still open. `edited` replaces the job of a single letter.
+
+    Letters that cannot be sent stay open. If a request had to be repeated, its letters may be missing from the count.
+    """
+    chosen = list(targets)
+    if edited is not None and sum(one.size for one in chosen) > 1:
+        raise ValueError("an edited job replaces one letter, but several are chosen")
+    result = Resent()
+    if not chosen:
+        return result
+    if not dry_run:
+        check_action(client, group, LetterAction.RESEND, chosen[0])
+    with Resender(client, group, result, dry_run) as resender:
+        for target in chosen:
+            for letters in _still_open(client, group, target):
+                sent = resender.send(letters, (target.topic_id, target.partition), edited)
+                closed = target._replace(offsets=joined(range(offset, offset + 1) for offset in sent))
+                result.count += closed.size if dry_run else touch(client, group, LetterAction.RESEND, [closed]).jobs
+    return result
+
+
+def discard(client: Client, group: str, targets: Iterable[Targets]) -> int:
+    """Close those of the letters that are still open, and return their number."""
+    return touch(client, group, LetterAction.DISCARD, targets).jobs
+
+
+def state_of(client: Client, place: Place) -> LetterState | None:
+    """None if the record is no dead letter, or the cluster keeps no states yet."""
+    record = next(iter(originals(client, [Origin(*place, "")]).values()), None)
+    origin = None if record is None else origin_of(record)
+    if origin is None or not has_states(client, origin.group):
+        return None
+    return ask(client, origin.group, JobQuery(*place, place.offset + 1, letters=True)).letter_state
+
+
+def has_states(client: Client, group: str) -> bool:
+    """Whether the cluster knows which letters are open. It does once the upgrade to 0.6.0 is finalized."""
+    try:
+        ask(client, group, JobQuery("", -1, letters=True))
+    except UnsupportedApiError:
+        return False
+    except RefusedError as error:
+        if error.code != ErrorCode.UNSUPPORTED_VERSION:
+            raise
+        return False
+    return True
+
+
+def _answers(
+    client: Client, group: str, tp: TopicPartition, offsets: range, exception: str | None = None, spans_max: int = SPANS_MAX
+) -> Iterator[JobAnswer]:
+    first = offsets.start
+    while first < offsets.stop:
+        answer = ask(client, group, JobQuery(*tp, first, offsets.stop, exception=exception, spans_max=spans_max, letters=True))
+        yield answer
+        first = answer.next_offset
+
+
+def _read(client: Client, tp: TopicPartition, answer: JobAnswer) -> Iterator[tuple[list[Record], int]]:
+    """Yield the letters of each batch, and the offset after them."""
+    records = JobRecords(client, tp, answer)
+    for span in answer.spans:
+        offset = span.first
+        while offset < span.stop:
+            batch, offset = records.read(offset, span.stop)
+            yield batch, offset
+
+
+def _still_open(client: Client, group: str, target: Targets) -> Iterator[list[Record]]:
+    """Yield the letters in portions. The leader is asked just before each, because another operator may close some."""
+    for part in portions(target.offsets, RESEND_LETTERS_MAX):
+        letters: list[Record] = []
+        size = 0
+        for letter in _open_among(client, group, target._replace(offsets=part)):
+            if size >= RESEND_BYTES:
+                yield letters
+                letters = []
+                size = 0
+            letters.append(letter)
+            size += len(letter.value or b"")
+        yield letters
+
+
+def _open_among(client: Client, group: str, target: Targets) -> Iterator[Record]:
+    tp = target.topic, target.partition
+    wanted = {offset for span in target.offsets for offset in span}
+    for answer in _answers(client, group, tp, range(min(wanted), max(wanted) + 1)):
+        if answer.topic_id != target.topic_id:
+            raise RefusedError(f"letters in {target.topic}", ErrorCode.UNKNOWN_TOPIC_ID, "the topic was created again; list its letters again")
+        for records, _ in _read(client, tp, answer):
+            yield from (one for one in records if one.offset in wanted)
