@@ -102,13 +102,17 @@ class WholeCluster:
         self.pace_us = self.random.choice((50_000, 400_000, 1_000_000))  # slow disks leave old checkpoints
         self._producers = 0
 
+    @property
+    def has_little_memory(self) -> bool:
+        return self.seed % 5 == 1
+
     def run(self) -> None:
         """Run everything. Raises Broken."""
         scheduler = self.scheduler
         scheduler.after_event = self.invariants.after_event
         try:
             for process in self.nodes.values():
-                if self.seed % 5 == 1:
+                if self.has_little_memory:
                     process.settings = replace(process.settings, memory_limit_bytes=12 << 10)
                     process.budget_bytes = 48 << 10  # limits the caches and catching up
                 if process.id != self.late:
@@ -140,9 +144,10 @@ class WholeCluster:
         """Wait until every producer has another acknowledged batch and has paused, and until all replicas are as `__meta` assigns them."""
         start_us, trouble = self.scheduler.now_us, "nothing"
         wanted: dict[Producer, int] = {}
+        limit_us = 3 * HEAL_US if self.has_little_memory else HEAL_US  # a rebuilt replica then gets about ten entries a second
         while trouble:
-            if self.scheduler.now_us > start_us + HEAL_US:
-                raise Broken(f"NoProgress: {HEAL_US // SECOND_US} s after healing: {trouble}")
+            if self.scheduler.now_us > start_us + limit_us:
+                raise Broken(f"NoProgress: {limit_us // SECOND_US} s after healing: {trouble}")
             self.scheduler.run_until(self.scheduler.now_us + STEP_US)
             if len(self.topics) < len(TOPICS):
                 trouble = f"only {sorted(self.topics)} are made"
