@@ -1,7 +1,7 @@
 """One partition with a million delayed jobs, each with its own time, against an empty one: `python -m benchmarks.delayed_jobs`.
 
 Three nodes, confluent-kafka. Memory is what a leader allocates for the stored state, its own view and a checkpoint, traced in this process:
-the resident memory of a node also holds the log's caches.
+the resident memory of a node also holds the log's caches. Lists of the jobs are measured by the CPU time of all nodes, and then beside a producer.
 """
 
 from __future__ import annotations
@@ -10,7 +10,10 @@ import argparse
 import time
 import tracemalloc
 from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -27,10 +30,13 @@ from broker.partition.shares import Change, ShareCommand, ShareLog
 from broker.shares.ledger import Ledger
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.queues.jobs import JobList, Place, Selection
 from chronik._kafka.holds import HOLD_HEADER
+from chronik._kafka.jobs import JobState
 
 DAY_MS = 86_400_000
 SAMPLES = 300
+PAGE_JOBS = 50
 
 
 class Queue:
@@ -57,6 +63,19 @@ class Queue:
                 raise StartError("the nodes did not take the jobs")
             self.job_s()
 
+    def longest_write_ms(self, work: Callable[[], object]) -> float:
+        """Of delayed jobs that are sent one by one while `work` runs in a thread."""
+        longest_s = 0.0
+        with ThreadPoolExecutor(1) as pool:
+            running = pool.submit(work)
+            while not running.done():
+                start = time.perf_counter()
+                self._producer.produce(self._name, b"job", headers={HOLD_HEADER: str(int(1000 * time.time()) + DAY_MS)})
+                self._producer.flush(120)
+                longest_s = max(longest_s, time.perf_counter() - start)
+            running.result()
+        return 1000 * longest_s
+
     def job_s(self, delay_ms: int = 0) -> float:
         """Seconds from sending a job to receiving it."""
         start = time.perf_counter()
@@ -73,6 +92,25 @@ def cpu_ms_per_job(system: System, queue: Queue) -> float:
     for _ in range(SAMPLES):
         queue.job_s(20)
     return 1000 * usage(system.pids().values()).since(before).cpu_s / SAMPLES
+
+
+def measure_lists(system: System, client: Client, queue: Queue, count: int) -> None:
+    every = JobList(client, "full", Selection())
+    lists: dict[str, Callable[[], object]] = {
+        "the first page": partial(every.page, PAGE_JOBS),
+        "the counts, for the first time": every.counts,
+        "the counts again": every.counts,
+        "a page in the middle": partial(every.page, PAGE_JOBS, Place("full", 0, count // 2)),
+        "a state that no job has": partial(JobList(client, "full", Selection(frozenset({JobState.RETRYING}))).page, PAGE_JOBS),
+        "one second of a search by key": partial(JobList(client, "full", Selection(key=b"ada")).page, PAGE_JOBS, seconds=1),
+    }
+    for name, work in lists.items():
+        before = usage(system.pids().values())
+        work()
+        print(f"{name}: {1000 * usage(system.pids().values()).since(before).cpu_s:.0f} ms of CPU time (target 200)")
+    alone_ms = queue.longest_write_ms(partial(time.sleep, 2))
+    beside_ms = queue.longest_write_ms(lambda: [work() for work in lists.values()])
+    print(f"the longest write: {alone_ms:.0f} ms alone, {beside_ms:.0f} ms beside these lists")
 
 
 def bytes_per_job(count: int) -> float:
@@ -98,6 +136,7 @@ def measure(system: System, client: Client, count: int) -> None:
         pairs = [(empty.job_s(), full.job_s()) for _ in range(SAMPLES)]
         empty_ms, full_ms = (1000 * median(times) for times in zip(*pairs, strict=True))
         print(f"a fresh job: {empty_ms:.1f} ms in the empty queue, {full_ms:.1f} ms in the full one, ratio {full_ms / empty_ms:.2f} (target 2)")
+        measure_lists(system, client, full, count)
         system.kill_node(client.topic("full").partitions[0].leader_id)
         print(f"a fresh job after kill -9 of the leader: {full.job_s():.2f} s (target 3)")
 

@@ -108,9 +108,10 @@ def _hastened_job_is_dropped():
     return [(Ledger, "hasten", lambda ledger, first, stop, _: ledger.cancel(first, stop)[0])]
 
 
+_SHORT = {"nodes": 3, "event_seconds": 8}
 OPERATOR_MUTANTS = {
     "operators: a cancellation is not replicated": Mutant(_cancelled_only_on_the_leader),
-    "operators: the next job is cancelled, too": Mutant(_neighbour_is_cancelled, "LostFromQueue"),
-    "operators: a job that should run now is dropped": Mutant(_hastened_job_is_dropped, "LostFromQueue"),
-    "operators: a pause is ignored": Mutant(lambda: [(ShareSettings, "pauses", lambda *_: False)], "DeliveredInAPause"),
+    "operators: the next job is cancelled, too": Mutant(_neighbour_is_cancelled, "LostFromQueue", options=_SHORT),
+    "operators: a job that should run now is dropped": Mutant(_hastened_job_is_dropped, "LostFromQueue", options=_SHORT),
+    "operators: a pause is ignored": Mutant(lambda: [(ShareSettings, "pauses", lambda *_: False)], "DeliveredInAPause", options=_SHORT),
 }
