@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import re
 from collections.abc import Callable, Sequence
-from functools import partial
 
 import chronik
 from chronik._topics.outbox import commands
@@ -48,8 +47,8 @@ def _parser() -> argparse.ArgumentParser:
     run.add_argument("targets", nargs="+", metavar="MODULE[:FUNCTION]", help="a module, for all handlers that importing it declares, or one handler")
     run.add_argument("--reload", action="store_true", help="start again when a Python file below this directory changes")
     run.add_argument("--outbox", nargs="?", const="", metavar="URL", help=f"also run the relay of this outbox: {_URL}")
-    probe = "serve /health, /health/live and /metrics of the handlers; default host: 0.0.0.0"
-    run.add_argument("--port", type=partial(_address, default_host="0.0.0.0"), metavar="[HOST:]PORT", help=probe)
+    probe = "serve /health, /health/live and /metrics of the handlers; default host: 127.0.0.1, so write 0.0.0.0:PORT in a container"
+    run.add_argument("--port", type=_address, metavar="[HOST:]PORT", help=probe)
     drain = "after a signal, wait at most so long for the values that have begun, as in 30s, and give the rest back; default: no limit"
     run.add_argument("--drain", type=_seconds, metavar="TIME", help=drain)
     _add_options_of_services(run)
@@ -103,8 +102,8 @@ def _seconds(text: str) -> float:
     return float(found[1]) * {"m": 60, "h": 3600}.get(found[2], 1)
 
 
-def _address(text: str, default_host: str = "127.0.0.1") -> tuple[str, int]:
+def _address(text: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
     if not port.isdecimal():
         raise argparse.ArgumentTypeError(f"{text!r} is not a port, or host:port")
-    return host.strip("[]") or default_host, int(port)
+    return host.strip("[]") or "127.0.0.1", int(port)

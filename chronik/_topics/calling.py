@@ -28,7 +28,7 @@ class Call:
     """One attempt of a job. `began_s`: infinite until its value is decoded. `is_overdue`: it has passed the handler's timeout.
 
     `context`: that in which the function has failed, with what the hooks had set. `on_thread`, `thread_id`: of a plain function.
-    `is_stopped`: the end of the worker has cancelled the function.
+    `is_stopped`: the end of the worker has cancelled the function. `stalls`, `stalled_s`: of the event loop, which its timeout leaves out.
     """
 
     job: Job
@@ -38,6 +38,8 @@ class Call:
     context: Context | None = None
     on_thread: Future[Any] | None = None
     thread_id: int = 0
+    stalls: int = 0
+    stalled_s: float = 0.0
 
     @property
     def holds_thread(self) -> bool:

@@ -9,9 +9,10 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from importlib import import_module
 from typing import Any, NoReturn
 
@@ -115,10 +116,24 @@ class _Signals:
     def __init__(self, drain_s: float | None) -> None:
         self.drain_s = drain_s
         self.received: set[int] = set()
+        self._cancel_start: Callable[[], object] | None = None
         self._echoes = Echoes()
         self._before = {number: signal.signal(number, self._receive) for number in STOP_SIGNALS}
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._restore)
+
+    @contextmanager
+    def ending_start(self) -> Iterator[None]:
+        """Inside it, a signal cancels the present task. No value has begun, so there is nothing to wait for."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._cancel_start = partial(task.get_loop().call_soon_threadsafe, task.cancel)
+        try:
+            if self.received:
+                raise asyncio.CancelledError
+            yield
+        finally:
+            self._cancel_start = None
 
     def _restore(self) -> None:
         """The children of a handler must obey signals: multiprocessing ends them with SIGTERM."""
@@ -131,7 +146,10 @@ class _Signals:
         if number in self.received:
             os._exit(FAILED)
         self.received.add(number)
-        if self.drain_s is not None:
+        if self._cancel_start is not None:
+            self._cancel_start()
+            _end_process_in(EXIT_S, 0)
+        elif self.drain_s is not None:
             _end_process_in(self.drain_s + EXIT_S, 0)
 
 
@@ -156,12 +174,19 @@ async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals
         from chronik._topics.probe import serve_probe
 
         serve_probe(workers, *address)
+        log.info("Probes and metrics are on %s, port %d", *address)
     try:
-        async with _relaying(relay) as watched, inside_lifespans(), working(workers):
+        async with _relaying(relay) as watched, AsyncExitStack() as stack:
+            with signals.ending_start():
+                await stack.enter_async_context(inside_lifespans())
+                await stack.enter_async_context(working(workers))
             try:
                 await _wait_for_end(workers, watched, signals)
             finally:
                 _limit_drain(workers, signals)
+    except asyncio.CancelledError:
+        if not signals.received:
+            raise
     finally:
         if any(worker.timeouts.count for worker in workers):
             _end_process_in(EXIT_S, 0 if signals.received else FAILED)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import NoReturn
 
 from chronik._clock import monotonic
 from chronik._topics.errors import TopicError, explained
 from chronik._topics.failures import enable_log
 from chronik._topics.handlers import handlers_of
-from chronik._topics.hooks import inside_lifespans
+from chronik._topics.hooks import inside_lifespans, lifespans
 from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
@@ -72,8 +72,21 @@ async def running(*handlers: Callable[..., object]) -> AsyncIterator[Running]:
         TopicError: the cluster refuses the login, or the settings of a handler.
     """
     workers = list(map(Worker, handlers_of(handlers)))
-    async with inside_lifespans(), working(workers):
-        yield Running(workers)
+    async with inside_lifespans():
+        try:
+            async with working(workers):
+                yield Running(workers)
+        except asyncio.CancelledError:
+            if lifespans:
+                await _outlast_threads(workers)
+            raise
+
+
+async def _outlast_threads(workers: Sequence[Worker]) -> None:
+    """No cancellation ends a thread, which would then fail on the pools that a lifespan has closed."""
+    while any(worker.has_live_threads for worker in workers):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(WATCH_S)
 
 
 @asynccontextmanager
@@ -82,9 +95,7 @@ async def working(workers: Sequence[Worker]) -> AsyncIterator[None]:
     try:
         for worker in workers:
             log.info("%s", _description(worker))
-        for failure in await asyncio.gather(*(worker.prepare() for worker in workers), return_exceptions=True):
-            if failure is not None:
-                raise failure
+        await _all(worker.prepare() for worker in workers)
         for worker in workers:
             worker.start()
         yield
@@ -92,7 +103,14 @@ async def working(workers: Sequence[Worker]) -> AsyncIterator[None]:
         busy = sum(worker.busy for worker in workers)
         if busy:
             log.info("Waiting for the values that have begun: %d", busy)
-        await asyncio.gather(*(worker.stop() for worker in workers))
+        await _all(worker.stop() for worker in workers)
+
+
+async def _all(steps: Iterable[Awaitable[None]]) -> None:
+    """Raises the first failure, but only when all have ended."""
+    for failure in await asyncio.gather(*steps, return_exceptions=True):
+        if failure is not None:
+            raise failure
 
 
 def _description(worker: Worker) -> str:

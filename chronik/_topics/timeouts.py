@@ -15,6 +15,10 @@ from chronik._topics.handlers import Handler
 
 CLEAN_UP_S = 2.0
 """A call that still runs so long after its timeout is stuck."""
+STALL_SHARE = 0.1
+"""The event loop has stalled if a timer is late by this share of the timeout."""
+STALLS_MAX = 10
+"""A call is excused for so many. It may be the one that causes them, and must end, too."""
 
 
 class Timeouts:
@@ -29,6 +33,17 @@ class Timeouts:
         self._handler = handler
         self._caller = caller
         self._calls = calls
+        self._loop = asyncio.get_running_loop()
+
+    def excuse(self, late_s: float, now_s: float) -> None:
+        """The time of a stall does not count against the calls that have waited for the event loop."""
+        timeout_s = self._handler.timeout_s
+        if timeout_s is None or late_s < STALL_SHARE * timeout_s:
+            return
+        for call in self._calls:
+            if call.began_s < now_s and call.stalls < STALLS_MAX and not call.holds_thread and call not in self.stuck:
+                call.stalls += 1
+                call.stalled_s += min(late_s, now_s - call.began_s)
 
     def enforce(self, consumer: ShareConsumer, now_s: float) -> None:
         for call in self._overdue(now_s):
@@ -45,7 +60,10 @@ class Timeouts:
 
     def problem(self, now_s: float) -> str | None:
         """Any thread may call it, so it also finds a call that blocks the event loop."""
-        for call in self._overdue(now_s - CLEAN_UP_S):
+        overdue = self._overdue(now_s - CLEAN_UP_S)
+        if overdue:
+            blocking = asyncio.current_task(self._loop)
+            call = next((one for one in overdue if self._calls.get(one) is blocking), overdue[0])
             times = f"has run for {now_s - call.began_s:.0f} s with a timeout of {self._handler.timeout_s:g} s"
             return f"{place_of(self._handler, call.job)} {times}, and cannot be stopped; restart the process"
         if self.is_django_stuck(now_s):
@@ -57,9 +75,15 @@ class Timeouts:
         timeout_s = self._handler.timeout_s
         return timeout_s is not None and now_s - self._caller.django_waits_since_s >= timeout_s
 
+    def is_stuck(self, call: Call, now_s: float) -> bool:
+        return self._is_overdue(call, now_s - CLEAN_UP_S)
+
     def _overdue(self, now_s: float) -> list[Call]:
+        return [] if self._handler.timeout_s is None else [call for call in list(self._calls) if self._is_overdue(call, now_s)]
+
+    def _is_overdue(self, call: Call, now_s: float) -> bool:
         timeout_s = self._handler.timeout_s
-        return [] if timeout_s is None else [call for call in list(self._calls) if now_s - call.began_s >= timeout_s]
+        return timeout_s is not None and now_s - call.began_s - call.stalled_s >= timeout_s
 
 
 def _stack_of(call: Call) -> str:

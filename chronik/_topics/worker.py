@@ -73,6 +73,8 @@ class Worker:
         self.outcomes = dict.fromkeys(Outcome, 0)
         self.call_seconds = 0.0
         self._calls: dict[Call, asyncio.Task[None]] = {}
+        self._abandoned: list[Call] = []
+        """Calls whose threads have outlasted their cancelled tasks."""
         self._context = copy_context()
         self._delivery_limit = 0
         """That of the group; 0 until the cluster has answered."""
@@ -96,6 +98,11 @@ class Worker:
     @property
     def is_working(self) -> bool:
         return self._delivery_limit > 0 and not self._is_stopping
+
+    @property
+    def has_live_threads(self) -> bool:
+        """Whether a plain function still runs, and is not stuck."""
+        return any(call.holds_thread and not self.timeouts.is_stuck(call, monotonic()) for call in (*self._calls, *self._abandoned))
 
     @property
     def _places(self) -> int:
@@ -155,7 +162,7 @@ class Worker:
 
     async def _close(self, consumer: ShareConsumer) -> None:
         """A call that still runs keeps its lock until it ends."""
-        threads = [call.on_thread for call in self._calls if call.on_thread is not None and call.holds_thread]
+        threads = [call.on_thread for call in (*self._calls, *self._abandoned) if call.on_thread is not None and call.holds_thread]
         for task in self._calls.values():
             task.cancel()
         if self._calls:
@@ -215,10 +222,11 @@ class Worker:
             if not task.done():  # a loop can start tasks eagerly
                 self._calls[call] = task
             if self._timer is None:
-                self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, context=self._context)
+                self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, monotonic(), context=self._context)
 
-    def _tick(self, consumer: ShareConsumer) -> None:
-        """Runs while there are calls. It fits the prefetch, and enforces the timeout without a timer for each call."""
+    def _tick(self, consumer: ShareConsumer, set_s: float) -> None:
+        """Runs while there are calls. It fits the prefetch, and enforces the timeout without a timer for each call. `set_s`: of its own timer."""
+        now_s = monotonic()
         handler = self.handler
         for call in [call for call, task in self._calls.items() if task.done()]:  # cancelled before its first step
             self._give_back(consumer, call)
@@ -226,8 +234,9 @@ class Worker:
         ahead_max = max(ORDERED_JOBS_MAX - handler.concurrency, 0) if handler.group.is_ordered else AHEAD_MAX
         recent = self.finished - self._finished_before
         self._finished_before = self.finished
-        self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer) if recent or self._calls else None
-        self.timeouts.enforce(consumer, monotonic())
+        self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, now_s) if recent or self._calls else None
+        self.timeouts.excuse(now_s - set_s - AHEAD_S, now_s)
+        self.timeouts.enforce(consumer, now_s)
         usable_places = self._places - len(self.timeouts.stuck)
         if not self._is_stopping:
             consumer.limit(usable_places + min(recent, ahead_max))
@@ -365,6 +374,7 @@ class Worker:
         reason = reason_of(self.handler.timeout_error()) if call.is_overdue else None
         release = partial(consumer.settle, call.job, Verdict.RELEASE, reason=reason, delay_ms=delay_ms, counts=call.is_overdue)
         if call.on_thread is not None and self._threads_end_in_s is None:
+            self._abandoned.append(call)
             call.on_thread.add_done_callback(lambda _: release())
         else:
             release()

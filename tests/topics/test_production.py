@@ -131,6 +131,64 @@ def test_a_timeout_ends_a_coroutine_and_counts(kafka, place):
     assert reasons(kafka, "g", 1)[0].startswith("TimeoutError: the call has passed its timeout of 0.1 s")
 
 
+def test_a_blocked_loop_does_not_time_out_the_calls_that_wait_for_it(kafka):
+    both = asyncio.Barrier(2)
+
+    @numbers.handler(group="g", timeout=2, attempts=1)
+    async def work(number):
+        await both.wait()
+        time.sleep(2.1 * number)
+        for _ in range(3):
+            await asyncio.sleep(0.01)
+
+    numbers.send_many([0, 1])
+    assert kafka.run(work) == []
+
+
+def test_a_call_that_keeps_blocking_the_loop_times_out(kafka):
+    @numbers.handler(group="g", timeout=0.1, attempts=1)
+    async def work(number):
+        while True:
+            time.sleep(0.15)
+            await asyncio.sleep(0)
+
+    numbers.send(0)
+    assert [type(error) for error in kafka.run(work, check=False)] == [TimeoutError]
+
+
+async def test_a_lifespan_outlasts_a_thread_however_often_running_is_cancelled(kafka):
+    events = []
+    free = threading.Event()
+
+    @chronik.lifespan
+    async def pool():
+        try:
+            yield
+        finally:
+            events.append("closed")
+
+    @numbers.handler(group="g")
+    def work(number):
+        events.append("began")
+        free.wait(WAIT_S)
+        events.append("ended")
+
+    async def serve():
+        async with chronik.running(work) as running:
+            await running.wait()
+
+    numbers.send(0)
+    serving = asyncio.create_task(serve())
+    await kafka.async_wait_for(lambda: events)
+    for _ in range(4):
+        serving.cancel()
+        await asyncio.wait([serving], timeout=0.1)
+    free.set()
+    await asyncio.wait([serving])
+    assert serving.cancelled()
+    assert events == ["began", "ended", "closed"]
+
+
 async def test_a_stuck_thread_is_unhealthy_and_keeps_its_value_but_not_its_place(kafka, monkeypatch, caplog):
     monkeypatch.setattr(timeouts, "CLEAN_UP_S", 0.1)
     began = []
@@ -274,6 +332,13 @@ import chronik
     if number:
         {wait}.Event().wait()
 """
+HANGING_START = """
+@chronik.lifespan
+{kind} pool():
+    print("connecting")
+    {wait}.Event().wait()
+    yield
+"""
 PLAIN = {"kind": "def", "wait": "threading"}
 COROUTINE = {"kind": "async def", "wait": "await asyncio"}
 BLOCKING = {"kind": "async def", "wait": "threading"}
@@ -291,6 +356,17 @@ def test_the_drain_bounds_a_shutdown_and_costs_no_attempt(kafka, tmp_path, form)
     attempts = []
     kafka.run(numbers.handler(group="g", attempts=1)(lambda number, record: attempts.append(record.attempt)))
     assert attempts == [1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", [PLAIN, COROUTINE, BLOCKING])
+def test_the_first_signal_ends_a_lifespan_that_hangs_at_its_start(shared_kafka, tmp_path, form):
+    (tmp_path / "shop.py").write_text((HANGING + HANGING_START).format(options="", **form))
+    with started(tmp_path, shared_kafka.celery_url(), *CHRONIK, "run", "shop") as process:
+        wait_for_text(shared_kafka, tmp_path / "log", "connecting")
+        process.terminate()
+        assert process.wait(WAIT_S) == 0
+    assert "Traceback" not in (tmp_path / "log").read_text()
 
 
 @pytest.mark.slow
@@ -319,9 +395,10 @@ def test_the_probe_is_withheld_in_an_outage_and_for_a_stuck_call(kafka, tmp_path
     (tmp_path / "shop.py").write_text(HANGING.format(options="timeout=1", **form))
     numbers.send(0)
     kafka.kill(1)
-    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop", "--port", f"127.0.0.1:{port}"):
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop", "--port", str(port)):
         wait_for_text(kafka, tmp_path / "log", "waits for the cluster")
         assert probes() == (503, 200)
+        assert f"on 127.0.0.1, port {port}" in (tmp_path / "log").read_text()
         kafka.restart()
         wait_for_text(kafka, tmp_path / "log", "began 0")
         kafka.wait_for(lambda: probes() == (200, 200) and kafka.lag("g") == 0)
