@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import lru_cache
 from typing import Generic, TypeVar
 from uuid import UUID
 
+from chronik._kafka.holds import held_until_ms
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._topics.times import EPOCH
 
@@ -48,11 +50,43 @@ class Record(Generic[T_co]):
     attempt: int = 1
     group: str = field(default="", compare=False)
 
+    @property
+    def due_at(self) -> datetime | None:
+        """The time for which it was sent with `delay` or `at`, in UTC. None if it had neither."""
+        return due_time([(name, header_bytes(name, content)) for name, content in self.headers.items()])
+
 
 def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt: int = 1, group: str = "") -> Record[T]:
-    key = None if stored.key is None else stored.key.decode(errors=_LOSSLESS)
-    timestamp = EPOCH + timedelta(milliseconds=min(max(stored.timestamp, 0), _TIME_MS_MAX))
-    return Record(value, key, headers_of(stored), topic, partition, stored.offset, timestamp, attempt, group)
+    """With a hook, each call needs one. The constructor of a frozen dataclass would take several times as long."""
+    record: Record[T] = object.__new__(Record)
+    fields = {
+        "value": value,
+        "key": None if stored.key is None else stored.key.decode(errors=_LOSSLESS),
+        "headers": headers_of(stored) if stored.headers else {},
+        "topic": topic,
+        "partition": partition,
+        "offset": stored.offset,
+        "timestamp": _moment(stored.timestamp),
+        "attempt": attempt,
+        "group": group,
+    }
+    object.__setattr__(record, "__dict__", fields)
+    return record
+
+
+def due_time(headers: Sequence[tuple[str, bytes | None]]) -> datetime | None:
+    """A time that cannot be read holds nothing back."""
+    try:
+        due_ms = held_until_ms(headers)
+    except ValueError:
+        return None
+    return _moment(due_ms) if due_ms else None
+
+
+@lru_cache(maxsize=64)
+def _moment(time_ms: int) -> datetime:
+    """At a high rate, many records have the same time."""
+    return EPOCH + timedelta(milliseconds=min(max(time_ms, 0), _TIME_MS_MAX))
 
 
 def headers_of(stored: KafkaRecord) -> dict[str, str]:

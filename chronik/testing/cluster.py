@@ -6,9 +6,9 @@ import itertools
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from chronik._cluster import redirection
 from chronik.testing.clients import Access
@@ -22,6 +22,8 @@ from chronik.testing.waiting import Result, Waiting, check_not_in_coroutine, has
 if TYPE_CHECKING:
     from duckdb import DuckDBPyRelation
 
+    import chronik
+
 TIMEOUT_S = 10.0
 REBALANCE_S = 30.0
 HANDLERS_S = 30.0
@@ -30,6 +32,7 @@ PARTITIONERS = ("murmur2", "crc32")
 __tracebackhide__ = True
 """pytest ends the traceback of an error at the line of the test."""
 Assignment = dict[str, list[tuple[str, int]]]
+Value = TypeVar("Value")
 _numbers = itertools.count(1)
 
 
@@ -347,7 +350,9 @@ class Cluster:
 
     # Handlers
 
-    def run(self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S) -> list[BaseException]:
+    def run(
+        self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S, due_within: float | timedelta = 0
+    ) -> list[BaseException]:
         """Run handlers of `chronik.Topic` until no value is due. A failed attempt is repeated at once.
 
         A value that was sent with a delay stays. One whose handler raises `Retry` stays until the next run.
@@ -357,19 +362,31 @@ class Cluster:
         Args:
             handlers: by default, all that are declared in this process.
             check: if a value becomes a dead letter, raise the exception that caused it.
+            due_within: also run the values whose delay or backoff ends within this time from now, in seconds or as a timedelta.
+                Those that handlers send with a delay during the run stay for the next.
         """
         if has_loop():
             raise ClusterError("run would block the running event loop; use `await kafka.async_run(…)`")
         from chronik.testing.handlers import run_on_own_loop
 
-        return run_on_own_loop(self.async_run(*handlers, check=check, timeout=timeout))
+        return run_on_own_loop(self.async_run(*handlers, check=check, timeout=timeout, due_within=due_within))
 
-    async def async_run(self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S) -> list[BaseException]:
+    async def async_run(
+        self, *handlers: Callable[..., object], check: bool = True, timeout: float = HANDLERS_S, due_within: float | timedelta = 0
+    ) -> list[BaseException]:
         """`run` for coroutines. The handlers run on the caller's event loop."""
+        from chronik._topics.times import seconds_of
         from chronik.testing.handlers import run_handlers
 
         with self._used_by_topics():
-            return await run_handlers(handlers, self.records, check, timeout)
+            return await run_handlers(handlers, check, timeout, seconds_of(due_within, "due_within"))
+
+    def sent(self, topic: chronik.Topic[Value]) -> list[chronik.Record[Value]]:
+        """All that was sent to a `chronik.Topic`, also by handlers, oldest first. Each record has its `value`, `key` and `due_at`."""
+        if isinstance(topic, str):
+            raise TypeError(f"sent takes a chronik.Topic; for a name, use records({topic!r})")
+        with self._used_by_topics():
+            return sorted(topic.read(), key=lambda record: record.timestamp)
 
     def relay(self, database: object, check: bool = True, timeout: float = HANDLERS_S) -> None:
         """Move the rows that wait in an outbox to their topics. Raises AssertionError if some are left after `timeout` seconds.

@@ -3,28 +3,69 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
-from datetime import datetime
+import sys
+from collections.abc import Coroutine, Sequence
+from math import ceil
 from typing import Any
 
 from chronik._clock import monotonic, wall_time
 from chronik._kafka.client.administration import share_groups
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
+from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.client.queues.job_requests import Targets, touch
+from chronik._kafka.client.queues.jobs import JobList, ListedJob, Selection
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.client.retries import is_retriable
-from chronik._kafka.sharing import DELIVER_AT
+from chronik._kafka.jobs import JobAction
 from chronik._topics.errors import Retry, translated
 from chronik._topics.failures import Decision, Outcome
 from chronik._topics.handlers import Handler, handlers_of
 from chronik._topics.hooks import inside_lifespans
+from chronik._topics.record import due_time
 from chronik._topics.running import working
 from chronik._topics.worker import Worker
-from chronik.testing.records import Record
 
 POLL_S = 0.02
 __tracebackhide__ = True  # as in `cluster`
-ReadRecords = Callable[[str], list[Record]]
+
+
+class _Delays:
+    """Ends the waits of one handler's values. Those that are sent during the run stay, or a handler that schedules itself would never end."""
+
+    def __init__(self, handler: Handler, due_within_s: float) -> None:
+        self._handler = handler
+        self._due_within_s = due_within_s
+        self._ends: dict[TopicPartition, int] = {}
+
+    def note_ends(self, client: Client) -> None:
+        if self._due_within_s:
+            topic = self._handler.topic
+            self._ends = list_offsets(client, {(topic, one.partition_index): LATEST for one in client.topic(topic).partitions})
+
+    def skip(self, client: Client) -> None:
+        """Acts once. The group must have begun to read."""
+        if not self._ends:
+            return
+        topic = self._handler.topic
+        until_ms = ceil(1000 * (wall_time() + self._due_within_s))
+        topic_id = client.topic(topic).topic_id
+        targets = {number: Targets(topic, topic_id, number, []) for _, number in self._ends}
+        for job in _jobs(client, self._handler):
+            _, number, offset = job.place
+            if 0 < job.span.due_ms <= until_ms and offset < self._ends.get((topic, number), 0):
+                targets[number].offsets.append(range(offset, offset + 1))
+        touch(client, self._handler.group.name, JobAction.RUN_NOW, targets.values())
+        self._ends = {}
+
+    def holds(self, job: ListedJob) -> bool:
+        """Whether the value is for a later run. One that skips no delay waits for a backoff that an earlier worker has left."""
+        now_ms = ceil(1000 * wall_time())
+        sent_for = due_time(job.record.headers)
+        is_delayed = sent_for is not None and sent_for.timestamp() > wall_time()
+        return job.span.due_ms > now_ms and (is_delayed or self._due_within_s > 0)
 
 
 class _TestWorker(Worker):
@@ -32,10 +73,16 @@ class _TestWorker(Worker):
 
     rollout_s = 0.0
 
-    def __init__(self, handler: Handler, failures: list[Decision]) -> None:
+    def __init__(self, handler: Handler, failures: list[Decision], due_within_s: float) -> None:
         super().__init__(handler)
+        self.delays = _Delays(handler, due_within_s)
         self.postponed: list[Job] = []
         self._failures = failures
+
+    def _prepare(self) -> None:
+        super()._prepare()
+        with translated(), self.link.client() as client:
+            self.delays.note_ends(client)
 
     async def stop(self) -> None:
         for job in self.postponed:
@@ -59,12 +106,12 @@ def run_on_own_loop(run: Coroutine[Any, Any, list[BaseException]]) -> list[BaseE
         return runner.run(run)
 
 
-async def run_handlers(functions: Sequence[object], read_records: ReadRecords, check: bool, timeout_s: float) -> list[BaseException]:
+async def run_handlers(functions: Sequence[object], check: bool, timeout_s: float, due_within_s: float) -> list[BaseException]:
     """See `Cluster.run`."""
     failures: list[Decision] = []
-    workers = [_TestWorker(handler, failures) for handler in handlers_of(functions)]
+    workers = [_TestWorker(handler, failures, due_within_s) for handler in handlers_of(functions)]
     async with inside_lifespans(), working(workers):
-        left = await _wait_until_idle(workers, read_records, timeout_s)
+        left = await _wait_until_idle(workers, timeout_s)
         if left:
             for worker in workers:
                 worker.cancel()
@@ -77,12 +124,12 @@ async def run_handlers(functions: Sequence[object], read_records: ReadRecords, c
     return [one.error for one in failures]
 
 
-async def _wait_until_idle(workers: Sequence[_TestWorker], read_records: ReadRecords, timeout_s: float) -> str:
+async def _wait_until_idle(workers: Sequence[_TestWorker], timeout_s: float) -> str:
     """Returns what is left after the timeout, or "". One handler can send to another, so none may have worked during the last look."""
     end_s = monotonic() + timeout_s
     while True:
         finished = sum(worker.finished for worker in workers)
-        reasons = [await asyncio.to_thread(_unfinished, worker, read_records) for worker in workers]
+        reasons = [await asyncio.to_thread(_unfinished, worker) for worker in workers]
         has_worked = any(worker.busy for worker in workers) or sum(worker.finished for worker in workers) != finished
         left = "; ".join(filter(None, reasons)) or ("the handlers still work" if has_worked else "")
         if not left or monotonic() >= end_s:
@@ -90,44 +137,37 @@ async def _wait_until_idle(workers: Sequence[_TestWorker], read_records: ReadRec
         await asyncio.sleep(POLL_S)
 
 
-def _unfinished(worker: _TestWorker, read_records: ReadRecords) -> str:
+def _unfinished(worker: _TestWorker) -> str:
     """Says what the worker's group has yet to do, apart from the values that are for later."""
-    handler = worker.handler
     with translated(), worker.link.client() as client:
         try:
-            count = len(client.topic(handler.topic).partitions)
-            positions = share_groups.positions(client, handler.group.name)
+            return _look(worker, client)
         except ClientError as error:
             if not is_retriable(error):
                 raise
             return str(error)
-    own = {number: position for (topic, number), position in positions.items() if topic == handler.topic and position.lag is not None}
-    if len(own) < count:
+
+
+def _look(worker: _TestWorker, client: Client) -> str:
+    handler = worker.handler
+    positions = share_groups.positions(client, handler.group.name)
+    lags = [position.lag for (topic, _), position in positions.items() if topic == handler.topic and position.lag is not None]
+    if len(lags) < len(client.topic(handler.topic).partitions):
         trouble = worker.errors.lasting(monotonic())
         return f"{handler.name} has not begun to read {handler.topic}" + ("" if trouble is None else f": {trouble}")
-    lag = sum(position.lag or 0 for position in own.values())
-    if lag and not worker.busy:
-        records = [one for one in read_records(handler.topic) if one.partition in own and one.offset >= own[one.partition].offset]
-        lag -= _count_for_later(records, list(worker.postponed), handler.group.is_ordered)
-    return f"{handler.name} has values of {handler.topic} left: {lag}" if lag > 0 else ""
+    worker.delays.skip(client)
+    left = sum(lags)
+    if left and not worker.busy:
+        left -= _count_for_later(worker, _jobs(client, handler))
+    return f"{handler.name} has values of {handler.topic} left: {left}" if left else ""
 
 
-def _count_for_later(records: Sequence[Record], postponed: Sequence[Job], is_ordered: bool) -> int:
-    """Those that are delayed or postponed, or wait behind a postponed one with their key."""
-    places = {(job.source.number, job.record.offset) for job in postponed}
-    stopped_keys: set[tuple[int, bytes | None]] = set()
-    count = 0
-    for record in records:
-        is_postponed = (record.partition, record.offset) in places
-        count += is_postponed or (record.partition, record.key) in stopped_keys or _is_delayed(record)
-        if is_postponed and is_ordered and record.key is not None:
-            stopped_keys.add((record.partition, record.key))
-    return count
+def _jobs(client: Client, handler: Handler) -> list[ListedJob]:
+    return JobList(client, handler.group.name, Selection(topic=handler.topic)).page(sys.maxsize).jobs
 
 
-def _is_delayed(record: Record) -> bool:
-    """Knows the form that `Topic` writes."""
-    try:
-        return datetime.fromisoformat((dict(record.headers).get(DELIVER_AT) or b"").decode()).timestamp() > wall_time()
-    except ValueError:
-        return False
+def _count_for_later(worker: _TestWorker, jobs: Sequence[ListedJob]) -> int:
+    """Those that are delayed or postponed, or wait behind such a one with their key."""
+    places = {(job.source.number, job.record.offset) for job in list(worker.postponed)}
+    places |= {job.place[1:] for job in jobs if worker.delays.holds(job)}
+    return sum(job.place[1:] in places or (job.place.partition, job.blocked_by) in places for job in jobs)

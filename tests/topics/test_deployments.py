@@ -31,21 +31,27 @@ class Job:
     kind: Literal{kinds}
     plan: str
 
-def note(event, job):
-    os.write(journal, json.dumps([event, job.number, os.getpid()]).encode() + b"\\n")
+def note(event, number):
+    os.write(journal, json.dumps([event, number, os.getpid()]).encode() + b"\\n")
+
+async def announce(self, consumer, job, begin=worker.Worker._begin):
+    note("announced", json.loads(job.record.value)["number"])
+    await begin(self, consumer, job)
+
+worker.Worker._begin = announce
 
 @chronik.around_call
 def journaled(record):
-    note("began", record.value)
+    note("began", record.value.number)
     try:
         yield
     except asyncio.CancelledError:
-        note("stopped", record.value)
+        note("stopped", record.value.number)
         raise
     except Exception:
-        note("failed", record.value)
+        note("failed", record.value.number)
         raise
-    note("done", record.value)
+    note("done", record.value.number)
 
 @chronik.Topic("jobs", Job).handler(group="workers", ordered=True, attempts={attempts}, timeout=0.3, backoff=0.03)
 async def work(job, record):
@@ -166,8 +172,9 @@ def test_no_value_is_dead_before_its_attempts_have_failed(kafka, tmp_path, seed)
     assert done | dead == set(range(len(service.sent)))
     assert dead >= {job["number"] for job in service.sent if job["plan"] == "hang always"}
     for number in dead:
-        failed_or_crashed = counts["began", number] - counts["stopped", number]
-        assert failed_or_crashed >= ATTEMPTS, [line for line in journal if line[1] == number]
+        last_events = {process: event for event, own, process in journal if own == number}
+        crashed = sum(event in ("announced", "began") for event in last_events.values())
+        assert counts["failed", number] + crashed >= ATTEMPTS, [line for line in journal if line[1] == number]
     for key in {job["key"] for job in service.sent}:
         numbers = [number for _, number, _ in journal if service.sent[number]["key"] == key]
         assert numbers == sorted(numbers), f"the calls of key {key} have overlapped or changed their order"

@@ -36,7 +36,7 @@ def test_the_readme(kafka, tmp_path):
 
 def test_the_guide(kafka, tmp_path):
     save_programs("docs/guides/python.md", tmp_path)
-    assert "2 passed" in python(kafka, tmp_path, "-m", "pytest", "-q")
+    assert "3 passed" in python(kafka, tmp_path, "-m", "pytest", "-q")
     python(kafka, tmp_path, "sending.py")
     assert len(python(kafka, tmp_path, "reading.py").splitlines()) == 10_003
     health = "from fastapi.testclient import TestClient; from service import app\nwith TestClient(app) as web: print(web.get('/health').json())"
