@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 from celery import bootsteps, signals
 
-from chronik._celery import dead_tasks, endings
+from chronik._celery import dead_tasks
 from chronik._celery.channel import Channel, Message
 from chronik._kafka.client.settings.url import SCHEME
 
@@ -40,8 +40,10 @@ class DeadTasks(bootsteps.StartStopStep):  # type: ignore[misc]
         consumer.on_decode_error = partial(dead_tasks.reject_undecodable, consumer)
         consumer.task_consumer.on_decode_error = consumer.on_decode_error
         if not self._watches_pool:
+            from chronik._celery.endings import watch_pool  # it imports Celery's worker, which callers do not need
+
             self._watches_pool = True
-            endings.watch_pool(consumer)
+            watch_pool(consumer)
 
 
 def _on_init(sender: Any, **_: Any) -> None:
