@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, copy_context
 from dataclasses import dataclass
@@ -16,11 +16,12 @@ from typing import Any, TypeVar
 
 from chronik._clock import monotonic
 from chronik._kafka.client.queues.share_holdings import Job
-from chronik._topics.handlers import Handler
-from chronik._topics.hooks import Hook
+from chronik._topics.handlers import Handler, name_of
+from chronik._topics.hooks import Hook, resumed
 from chronik._topics.record import Record
 
 Result = TypeVar("Result")
+_ENDED = object()
 
 
 @dataclass(eq=False, slots=True)
@@ -67,27 +68,36 @@ class Caller:
         self._threads = ThreadPoolExecutor(threads_max, "chronik-handler")
         self._reconnecting: asyncio.Task[None] | None = None
 
-    async def call(self, call: Call, value: object, record: Record[Any] | None, depth: int = 0) -> None:
-        """`depth`: the hooks on the loop that are entered."""
-        if depth < len(self._loop_hooks):
-            hook = self._loop_hooks[depth]
-            if hook.is_async:
-                async with hook.enter(record):
-                    await self.call(call, value, record, depth + 1)
-            else:
-                with hook.enter(record):
-                    await self.call(call, value, record, depth + 1)
-            return
+    async def call(self, call: Call, value: object, record: Record[Any] | None) -> None:
+        """It steps through the hooks itself, because a context manager for each would double their cost."""
         arguments = (value, record) if self._handler.takes_record else (value,)
+        entered: list[tuple[Hook, Any]] = []
         try:
-            await (self._function(*arguments) if self._is_async else self._call_plain(call, arguments, record))
-        except BaseException as error:
-            if call.context is None:
-                call.context = copy_context()
-            if call.is_overdue and isinstance(error, asyncio.CancelledError) and not call.holds_thread:
-                raise self._handler.timeout_error() from error
-            call.is_stopped = isinstance(error, asyncio.CancelledError) and self._is_ending()
-            raise
+            for hook in self._loop_hooks:
+                steps = hook.start(record)
+                if (await _step(steps) if hook.is_async else next(steps, _ENDED)) is _ENDED:
+                    raise RuntimeError(f"hook {name_of(hook.enter)} has returned before its yield")
+                entered.append((hook, steps))
+            try:
+                await (self._function(*arguments) if self._is_async else self._call_plain(call, arguments, record))
+            except BaseException as error:
+                self._notice_failure(call, error)
+                raise
+            while entered:
+                hook, steps = entered.pop()
+                if (await _step(steps) if hook.is_async else next(steps, _ENDED)) is not _ENDED:
+                    raise RuntimeError(f"hook {name_of(hook.enter)} has a second yield")
+        except BaseException:
+            async with resumed(entered):
+                raise
+
+    def _notice_failure(self, call: Call, error: BaseException) -> None:
+        """Raises TimeoutError in place of the cancellation of an overdue call."""
+        if call.context is None:
+            call.context = copy_context()
+        if call.is_overdue and isinstance(error, asyncio.CancelledError) and not call.holds_thread:
+            raise self._handler.timeout_error() from error
+        call.is_stopped = isinstance(error, asyncio.CancelledError) and self._is_ending()
 
     async def on_thread(self, function: Callable[..., Result], *arguments: object) -> Result:
         return await asyncio.wrap_future(self._threads.submit(copy_context().run, function, *arguments))
@@ -144,6 +154,12 @@ class Caller:
         finally:
             self.django_waits_since_s = inf
             self._reconnecting = None
+
+
+async def _step(steps: AsyncIterator[object]) -> object:
+    async for yielded in steps:
+        return yielded
+    return _ENDED
 
 
 async def _awaited(work: Awaitable[object]) -> None:

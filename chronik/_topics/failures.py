@@ -17,6 +17,7 @@ from chronik._topics.handlers import Handler
 
 log = logging.getLogger("chronik")
 _NOTHING = nullcontext()
+_OWN_FOLDER = os.path.dirname(__file__) + os.sep
 
 
 class Outcome(StrEnum):
@@ -102,6 +103,9 @@ def own_sentry_scope() -> AbstractContextManager[object]:
 
 def described(error: BaseException) -> str:
     """The reason for the broker. Its traceback leaves the worker's own frames out."""
-    trace = traceback.TracebackException.from_exception(error)
-    trace.stack[:] = [frame for frame in trace.stack if os.path.dirname(frame.filename) != os.path.dirname(__file__)]
+    first = error.__traceback__
+    while first is not None and first.tb_frame.f_code.co_filename.startswith(_OWN_FOLDER):  # describing a frame is slow
+        first = first.tb_next
+    trace = traceback.TracebackException(type(error), error, first)
+    trace.stack[:] = [frame for frame in trace.stack if not frame.filename.startswith(_OWN_FOLDER)]
     return reason_of(error, "".join(trace.format()))

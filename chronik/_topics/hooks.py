@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from contextvars import copy_context
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from chronik._topics.handlers import name_of
@@ -18,9 +19,10 @@ AroundCall = TypeVar("AroundCall", bound=Callable[[Record[Any]], object])
 
 
 class Hook(NamedTuple):
-    """A function of the application that returns a context manager."""
+    """A function of the application in two forms: `enter` returns a context manager, and `start` a generator."""
 
     enter: Callable[..., Any]
+    start: Callable[..., Any]
     is_async: bool
 
 
@@ -58,8 +60,35 @@ def _hook(function: Callable[..., Any], parameters: tuple[str, ...]) -> Hook:
     except TypeError:
         raise TypeError(f"hook {name_of(function)} must take {' and '.join(parameters) or 'no argument'}") from None
     if inspect.isasyncgenfunction(function):
-        return Hook(asynccontextmanager(function), is_async)
-    return Hook(contextmanager(function) if inspect.isgeneratorfunction(function) else function, is_async)
+        return Hook(asynccontextmanager(function), function, is_async)
+    if inspect.isgeneratorfunction(function):
+        return Hook(contextmanager(function), function, is_async)
+    return Hook(function, partial(_inside_async if is_async else _inside, function), is_async)
+
+
+def _inside(enter: Callable[..., Any], record: object) -> Iterator[None]:
+    with enter(record):
+        yield
+
+
+async def _inside_async(enter: Callable[..., Any], record: object) -> AsyncIterator[None]:
+    async with enter(record):
+        yield
+
+
+def resumed(entered: Sequence[tuple[Hook, Any]]) -> AsyncExitStack:
+    """For hooks whose generators stand at their `yield`. Its end passes an exception through them, as nested `with` blocks do."""
+    stack = AsyncExitStack()
+    for hook, steps in entered:
+        if hook.is_async:
+            stack.push_async_exit(asynccontextmanager(_same)(steps))
+        else:
+            stack.push(contextmanager(_same)(steps))
+    return stack
+
+
+def _same(steps: Any) -> Any:
+    return steps
 
 
 @asynccontextmanager

@@ -363,11 +363,12 @@ class Worker:
             error = self.handler.timeout_error().with_traceback(error.__traceback__)
         self._caller.maybe_reconnect_django()
         context = copy_context() if call.context is None else call.context
-        decision = Decision(Outcome.FAILED, error, self.handler.wait_s(call.job.delivery), reason_of(error))
         try:
             decision = context.run(decide, self.handler, call.job, error)
-        finally:  # the application's logging may fail, too
-            self._settle(consumer, call.job, decision)
+        except BaseException:  # the application's logging may fail, too
+            self._settle(consumer, call.job, Decision(Outcome.FAILED, error, self.handler.wait_s(call.job.delivery), reason_of(error)))
+            raise
+        self._settle(consumer, call.job, decision)
 
     def _give_back(self, consumer: ShareConsumer, call: Call) -> None:
         delay_ms = round(1000 * (self._threads_end_in_s or 0))

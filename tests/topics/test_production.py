@@ -2,9 +2,10 @@
 
 import asyncio
 import json
+import random
 import threading
 import time
-from contextlib import suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Literal
 
@@ -16,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import chronik
 from benchmarks.ports import free_ports
-from chronik._topics import handlers, suspects, timeouts, worker
+from chronik._topics import calling, command, handlers, hooks, suspects, timeouts, worker
 from tests.conditions import WAIT_S
 from tests.topics.support import CHRONIK, reasons, started, wait_for_text
 
@@ -85,6 +86,58 @@ def test_hooks_surround_each_call_and_may_replace_its_exception(kafka, is_async)
     assert isinstance(error, chronik.Reject)
     assert threads[0] == threads[1]
     assert "KeyError: 'ada in g'" in reasons(kafka, "g", 1)[0]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_hooks_act_like_nested_with_blocks(seed):
+    chance = random.Random(seed)
+    events = []
+
+    def random_hook(number):
+        plan = chance.choice(["pass", "pass", "swallow", "replace", "fail before", "fail after"])
+
+        def plain(record):
+            if plan == "fail before":
+                raise OSError(number)
+            try:
+                yield
+            except OSError as error:
+                events.append((number, error.args))
+                if plan != "swallow":
+                    raise OSError(number) if plan == "replace" else error from None
+            events.append(number)
+            if plan == "fail after":
+                raise OSError(number)
+
+        async def coroutine(record):
+            with contextmanager(plain)(record):
+                yield
+
+        return chance.choice([plain, coroutine, contextmanager(plain), asynccontextmanager(coroutine)])
+
+    @numbers.handler(group="g")
+    async def work(fails):
+        events.append("work")
+        if fails:
+            raise OSError("work")
+
+    async def nested(fails):
+        async with AsyncExitStack() as stack:
+            for hook in hooks.call_hooks:
+                await stack.enter_async_context(hook.enter(None)) if hook.is_async else stack.enter_context(hook.enter(None))
+            await work(fails)
+
+    async def observed(call):
+        events.clear()
+        return repr(await asyncio.gather(call, return_exceptions=True)), list(events)
+
+    for _ in range(50):
+        hooks.call_hooks.clear()
+        for number in range(chance.randrange(4)):
+            chronik.around_call(random_hook(number))
+        caller = calling.Caller(handlers.declared[0], hooks.call_hooks, 1, bool)
+        for fails in (False, True):
+            assert await observed(caller.call(calling.Call(None), fails, None)) == await observed(nested(fails))
 
 
 def test_mistakes_in_hooks_are_named():
@@ -467,3 +520,12 @@ async def test_each_release_after_a_failed_call_has_its_reason(kafka, released):
     kinds = [released[offset].partition(":")[0].rpartition(".")[2] for offset in range(5)]
     assert kinds == ["KeyError", "SyntaxError", "TimeoutError", "", "InvalidValueError"]
     assert released[0].startswith("KeyError: 'sku'\n\nTraceback")
+
+
+def test_running_one_of_two_handlers_of_a_group_is_warned_of(caplog):
+    numbers.handler(group="g")(lambda number: None)
+    command._warn_of_shared_queues(handlers.declared)
+    assert not caplog.text
+    numbers.handler(group="g")(lambda number: None)
+    command._warn_of_shared_queues(handlers.declared[:1])
+    assert "both handle topic numbers in group g" in caplog.text
