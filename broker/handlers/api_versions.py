@@ -1,7 +1,7 @@
 """ApiVersions (key 18), versions 0-5: list the served APIs with their versions, and the feature levels.
 
 v1 throttle time · v2 same · v3 flexible, client's name and version, features · v4 features whose lowest version is 0 (KAFKA-17011).
-v5 the cluster and the node that the client means to reach (KIP-1242).
+v5 the cluster and the node that the client means to reach (KIP-1242). Our tagged field `any_order` lets responses pass each other.
 The response header is v0 in every version. The dispatcher responds to an unsupported version in version 0 (KIP-511). Produce is advertised from
 version 0, because librdkafka needs it (KAFKA-18659); its versions 0-2 are refused.
 """
@@ -42,6 +42,8 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
         return ApiVersionsResponse(error_code=ErrorCode.REBOOTSTRAP_REQUIRED)
     if request.api_version >= 3:
         request.connection.software = body.client_software_name[:SOFTWARE_CHARACTERS_MAX], body.client_software_version[:SOFTWARE_CHARACTERS_MAX]
+    if body.any_order:
+        request.connection.any_order = True
     levels = finalized_levels(services.broker.image)
     hidden = set(() if services.broker.image.client_metrics else TELEMETRY_KEYS)
     if not (levels["group.version"] and is_enabled(services, "consumer")):
@@ -60,6 +62,7 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
         finalized_features=[
             FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level) for name, level in levels.items() if level
         ],
+        any_order=body.any_order,
     )
 
 

@@ -72,7 +72,7 @@ class Connection(asyncio.BufferedProtocol):
     """One client connection.
 
     Invariants:
-    - `slots`: requests in the order of arrival, from the oldest one without a response on.
+    - `slots`: requests in the order of arrival, from the oldest one without a response on. With `any_order`, a response passes the others.
     - `in_flight_bytes`: sizes of the requests in `slots` without a response, and of the responses that wait behind them.
     - `_waiting`: frames to dispatch, each with the time when it was received; empty unless `blocked`.
     - `_dispatching`: while True, responses gather in `_out`; they are sent together when all received frames are dispatched.
@@ -98,6 +98,7 @@ class Connection(asyncio.BufferedProtocol):
         "_used_until_ns",
         "_waiting",
         "administrative",
+        "any_order",
         "blocked",
         "charge_time",
         "dispatch",
@@ -143,6 +144,7 @@ class Connection(asyncio.BufferedProtocol):
         self.steady, self.administrative = Share(listener.steady_turns), Share(listener.administrative_turns)
         self.turn_ns = self._used_until_ns = self.received_ns = 0
         self.produces = False
+        self.any_order = False
         self.frame_limit_bytes = listener.limits.frame_bytes
         self.software = ("", "")
         self.redirected: dict[bytes, int] | None = None
@@ -344,6 +346,9 @@ class Connection(asyncio.BufferedProtocol):
             request.parts, request.parts_size, request.close_after = (), 0, True
         slots = self.slots
         self.in_flight_bytes += request.parts_size
+        if self.any_order:
+            slots.remove(request)
+            slots.appendleft(request)
         if slots[0] is request:
             out = self._out.parts
             while slots and slots[0].done:

@@ -44,6 +44,8 @@ class ClientConnection(Protocol):
     local_port: int
     software: tuple[str, str]
     """Name and version of the client library, from ApiVersions."""
+    any_order: bool
+    """The client has asked for each response as soon as it is ready, in ApiVersions."""
     redirected: dict[bytes, int] | None
     """By group id, when the client came back after it was sent to a follower; 0 until then. Only `broker.serving.nearest` uses it."""
     via: ListenerConfig

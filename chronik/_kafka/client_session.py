@@ -45,6 +45,11 @@ class ClientSession:
         self._throttled_until_s = -inf
         self._auth_bytes = b""
 
+    @property
+    def correlation_id(self) -> int:
+        """That of the last request."""
+        return self._correlation_id
+
     def version(self, request: Message, first: int, last: int) -> int | None:
         """Return the newest version from `first` to `last` that both sides know."""
         lowest, highest = self.versions.get(request.api_key, (0, -1))

@@ -167,7 +167,13 @@ def _safe_replicas(request: StructSchema, response: StructSchema) -> Roots:
     return _after(request, "validate_only", _own(_field("wants_safe_replicas", "bool", 5))), response
 
 
+def _any_order(request: StructSchema, response: StructSchema) -> Roots:
+    any_order = _own(_field("any_order", "bool", 3))
+    return replace(request, fields=(*request.fields, any_order)), replace(response, fields=(*response.fields, any_order))
+
+
 _OWN_FIELDS = {
+    "ApiVersionsRequest": _any_order,
     "CreateTopicsRequest": _safe_replicas,
     "AlterShareGroupOffsetsRequest": _job_changes,
     "DescribeShareGroupOffsetsRequest": _job_queries,

@@ -15,16 +15,32 @@ from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.retries import Backoff, retry
 
 Result = TypeVar("Result")
+Work = Callable[[Client], Any]
 
 
-class BackgroundClient:
-    """A client with at most one job, which has a thread only while it runs. All methods are for the owner's thread.
+def run_on_thread(client: Client, work: Work, future: Future[Any]) -> None:
+    def run() -> None:
+        try:
+            future.set_result(client.attempt(partial(work, client)))
+        except Exception as error:  # noqa: BLE001 - the owner gets it
+            future.set_exception(error)
 
-    A job touches none of the owner's state: `collect` gives its result to a callback, on the owner's thread. `wake` is set when a job ends.
+    future.set_running_or_notify_cancel()
+    threading.Thread(target=run, name="kafka-request", daemon=True).start()
+
+
+def close_after(future: Future[Any], client: Client) -> None:
+    future.add_done_callback(lambda _: client.close())
+
+
+class BackgroundJobs:
+    """At most one job at a time, which `submit` gives a client and a thread. All methods are for the owner's thread.
+
+    A job touches none of the owner's state: `collect` gives its result to a callback, on the owner's thread. `wake` is called when a job ends.
     """
 
-    def __init__(self, client: Client, wake: threading.Event | Wakeup) -> None:
-        self._client = client
+    def __init__(self, submit: Callable[[Work, Future[Any]], None], wake: Callable[[], None]) -> None:
+        self._submit = submit
         self._wake = wake
         self._job: tuple[Future[Any], Callable[[Any], None], Callable[[Exception], None]] | None = None
         self._throttled_until_s = 0.0
@@ -46,16 +62,15 @@ class BackgroundClient:
     def start(self, work: Callable[[Client], Result], done: Callable[[Result], None], failed: Callable[[Exception], None]) -> None:
         assert self._job is None
         future: Future[Result] = Future()
-
-        def run() -> None:
-            try:
-                future.set_result(self._client.attempt(partial(work, self._client)))
-            except Exception as error:  # noqa: BLE001 - the owner gets it
-                future.set_exception(error)
-            self._wake.set()
-
-        threading.Thread(target=run, name="kafka-request", daemon=True).start()
+        future.add_done_callback(lambda _: self._wake())
+        self._submit(work, future)
         self._job = future, done, failed
+
+    def withdraw(self) -> bool:
+        """Forget the job and its result, unless it is running. Returns whether there is none left."""
+        if self._job is not None and (self._job[0].done() or self._job[0].cancel()):
+            self._job = None
+        return self._job is None
 
     def collect(self) -> None:
         """Call the callback of the job, if that has ended."""
@@ -74,6 +89,14 @@ class BackgroundClient:
         if has_succeeded:
             self.backoff.reset()
 
+
+class BackgroundClient(BackgroundJobs):
+    """Jobs with a client of their own. Each has a thread only while it runs."""
+
+    def __init__(self, client: Client, wake: threading.Event | Wakeup) -> None:
+        super().__init__(partial(run_on_thread, client), wake.set)
+        self._client = client
+
     def finish(self) -> None:
         """Wait for the job, and collect it."""
         if self._job is not None:
@@ -90,5 +113,5 @@ class BackgroundClient:
         if self._job is None:
             self._client.close()
         else:
-            self._job[0].add_done_callback(lambda _: self._client.close())
+            close_after(self._job[0], self._client)
             self._job = None

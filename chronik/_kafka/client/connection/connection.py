@@ -5,8 +5,10 @@ from __future__ import annotations
 import selectors
 import socket
 import ssl
+from collections.abc import Mapping
 from typing import Self
 
+from chronik import __version__
 from chronik._base.address import join_address
 from chronik._clock import monotonic
 from chronik._kafka.client.connection.login import Access, Login
@@ -44,6 +46,7 @@ class Connection:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.has_timed_out = False
         self.is_closed = False
+        self.keeps_order = True
         self.in_flight = 0
         """The number of requests whose responses are still to come."""
         self._used_s = monotonic()
@@ -98,13 +101,18 @@ class Connection:
             raise UnsupportedApiError(f"the broker at {self.address} does not support the request {APIS[request.api_key].name} of this client")
         return version
 
+    def allow_any_order(self) -> None:
+        """Ask the broker to send each response when it is ready. One before 0.6.0 still `keeps_order`."""
+        request = ApiVersionsRequest(client_software_name=CLIENT_ID, client_software_version=__version__, any_order=True)
+        self.keeps_order = not self.send(request, ApiVersionsResponse, 3).any_order
+
     def send(self, request: Message, response: type[Response], version: int) -> Response:
         """Send `request` in `version` and return the response."""
         self.start(request, version)
         return self.finish(response, version)
 
-    def start(self, request: Message, version: int) -> None:
-        """Send a request. `finish` returns the responses, in the order of their requests."""
+    def start(self, request: Message, version: int) -> int:
+        """Send a request, and return its correlation id. `finish` returns the responses, in the order of their requests."""
         try:
             if self._login is not None and self.renews_login and not self.in_flight:
                 self._log_in(self._login)
@@ -114,16 +122,31 @@ class Connection:
         except BaseException:
             self.close()
             raise
+        return self._session.correlation_id
 
     def finish(self, response: type[Response], version: int) -> Response:
         """Receive the next response."""
         try:
-            found = self._decode(response, version)
+            found = self._decode(self._receive_frame(), response, version, self.in_flight - 1)
         except BaseException:
             self.close()
             raise
         self.in_flight -= 1
         return found
+
+    def finish_any(self, expected: Mapping[int, type[Response]], version: int) -> tuple[int, Response]:
+        """Receive the next response, with its correlation id. `expected`: the class of each that is still to come."""
+        try:
+            frame = self._receive_frame()
+            number = int.from_bytes(frame[:4], "big")
+            if number not in expected:
+                raise UnansweredError(f"{self.address} responded to request {number}, which is not open")
+            found = self._decode(frame, expected[number], version, self._session.correlation_id - number)
+        except BaseException:
+            self.close()
+            raise
+        self.in_flight -= 1
+        return number, found
 
     def is_reusable(self) -> bool:
         """Whether it is open and idle. A broker closes idle connections, and a request on one of those would have an unknown result."""
@@ -143,14 +166,16 @@ class Connection:
         except OSError as error:
             raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
 
-    def _decode(self, response: type[Response], version: int) -> Response:
+    def _receive_frame(self) -> bytes:
         size = int.from_bytes(self._receive(4), "big")
         if not 4 <= size <= RESPONSE_BYTES_MAX:
             raise UnansweredError(f"{self.address} is not a Kafka broker, or expects TLS")
-        frame = self._receive(size)
+        return self._receive(size)
+
+    def _decode(self, frame: bytes, response: type[Response], version: int, later: int) -> Response:
         self._used_s = monotonic()
         try:
-            return self._session.decode(frame, response, version, self._used_s, self.in_flight - 1)
+            return self._session.decode(frame, response, version, self._used_s, later)
         except ConnectionError as error:
             raise UnansweredError(str(error)) from error
         except ProtocolError as error:

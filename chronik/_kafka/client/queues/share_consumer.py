@@ -1,25 +1,21 @@
 """A member of a share group for workers that prefetch, and whose jobs can take hours (docs/adr/0112).
 
-A thread of the operating system renews the locks, also under gevent, so they last while a job blocks everything else.
+The thread of a `ShareLoop` renews the locks, also under gevent, so they last while a job blocks everything else.
 Any thread may call the methods.
 """
 
 from __future__ import annotations
 
-import _thread
 import logging
-import os
-import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 from uuid import uuid4
 
 from chronik._clock import monotonic
-from chronik._forks import abandon_after_fork
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.queues.share_holdings import Holdings, Job
+from chronik._kafka.client.queues.share_loop import Seat, Shared, native
 from chronik._kafka.client.queues.share_membership import Prepare
 from chronik._kafka.client.queues.share_pump import SharePump
 from chronik._kafka.client.retries import Backoff
@@ -32,17 +28,11 @@ CLOSE_S = 10.0
 """How long `close` tries to deliver the last verdicts."""
 
 
-def _native(name: str) -> Any:
-    """A function of `_thread` as it was before gevent replaced it."""
-    monkey = sys.modules.get("gevent.monkey")
-    return getattr(_thread, name) if monkey is None else monkey.get_original("_thread", name)
-
-
 class ShareConsumer:
     """A member of a share group that hands out jobs, and keeps their locks until they are settled.
 
-    `on_jobs` is called on any thread when `take` may have a job. `client` is only a pattern for the consumer's own clients.
-    `errors` has those after which the consumer tries again. `failure`: why its thread has crashed. `member`: a unique id.
+    `on_jobs` is called on any thread when `take` may have a job. `client` is only a pattern for the clients of the loop.
+    `errors` has those after which the consumer tries again. `failure`: why its pump has crashed. `member`: a unique id.
 
     The lock is reentrant, because a signal handler may stop the consumer. Nobody waits for anything while holding it.
     """
@@ -53,28 +43,25 @@ class ShareConsumer:
         self.errors = Backoff(ERROR_GAP_S)
         self._on_jobs = on_jobs
         self._holdings = Holdings()
-        self._lock = _native("RLock")()
-        self._wakeup = Wakeup()
-        self._pump: SharePump | None = None
+        self._lock = native("RLock")()
         self.failure: ConnectionError | None = None
-        self._close_at_s: float | None = None
         self._awaited: dict[Job, Any] = {}  # a native lock for each caller of `begin`
-        self._running = _native("allocate_lock")()
+        self._running = native("allocate_lock")()
         self._running.acquire()
 
-        def make_pump() -> SharePump:
+        def make_pump(shared: Shared) -> SharePump:
             return SharePump(
-                client, group, member or str(uuid4()), prepare, self._holdings, self._lock, self._wakeup, on_jobs, self._notice_sent, log, self.errors
+                shared, group, member or str(uuid4()), prepare, self._holdings, self._lock, self._seat, on_jobs, self._notice_sent, log, self.errors
             )
 
-        abandon_after_fork(self)
-        _native("start_new_thread")(self._run, (make_pump,))
+        self._seat = Seat(make_pump, self._notice_end)
+        self._seat.join(client)
 
     def subscribe(self, topics: Iterable[str]) -> None:
         """Jobs that were taken stay locked, also if their topic is left out."""
         with self._lock:
             self._holdings.subscribe(frozenset(topics), monotonic())
-        self._wakeup.set()
+        self._seat.set()
 
     def limit(self, prefetch: int) -> None:
         """Hold at most so many jobs that are not settled."""
@@ -82,7 +69,7 @@ class ShareConsumer:
             return
         with self._lock:
             self._holdings.prefetch = prefetch
-        self._wakeup.set()
+        self._seat.set()
         self._maybe_offer()
 
     def count_calls(self, last_attempt: int, timeout_ms: int) -> None:
@@ -101,7 +88,7 @@ class ShareConsumer:
             self._holdings.set_aside(job)
             if counts:
                 self._holdings.begin(job, monotonic())
-        self._wakeup.set()
+        self._seat.set()
         self._maybe_offer()
 
     @property
@@ -116,21 +103,21 @@ class ShareConsumer:
             was_away = self._holdings.is_owner_away
             job = self._holdings.take()
         if was_away:
-            self._wakeup.set()
+            self._seat.set()
         return job
 
     def begin(self, job: Job) -> None:
         """Count this delivery as an attempt. Waits up to `BEGIN_S` until the request is sent, because the job may kill the process at once."""
         if not job.needs_begin:
             return
-        sent = _native("allocate_lock")()
+        sent = native("allocate_lock")()
         sent.acquire()
         with self._lock:
             self._holdings.begin(job, monotonic())
             if not self._holdings.is_due(job):
                 return
             self._awaited[job] = sent
-        self._wakeup.set()
+        self._seat.set()
         sent.acquire(timeout=BEGIN_S)
         with self._lock:
             self._awaited.pop(job, None)
@@ -150,23 +137,16 @@ class ShareConsumer:
         with self._lock:
             is_news = self._holdings.settle(job, verdict, monotonic())
         if is_news:
-            self._wakeup.set()
+            self._seat.set()
         self._maybe_offer()
 
     def close(self) -> None:
         """Deliver the verdicts, give back all other jobs, and leave the group."""
-        self._close_at_s = monotonic() + CLOSE_S
-        self.subscribe(())
+        with self._lock:
+            self._holdings.subscribe(frozenset(), monotonic())
+            self._holdings.close_at_s = monotonic() + CLOSE_S
+        self._seat.set()
         self._running.acquire(timeout=2 * CLOSE_S)
-        self._wakeup.close()
-
-    def abandon(self) -> None:
-        """For the child of a fork, which has no thread. Its copies of the sockets would keep the locks of a killed parent."""
-        descriptors = [] if self._pump is None else self._pump.descriptors()
-        with open(os.devnull, "rb") as nothing:
-            for descriptor in descriptors:
-                with suppress(OSError):
-                    os.dup2(nothing.fileno(), descriptor, inheritable=False)  # the socket object still closes this number later
 
     def _maybe_offer(self) -> None:
         if self._holdings.has_waiting:
@@ -174,27 +154,14 @@ class ShareConsumer:
 
     # The thread
 
-    def _run(self, make_pump: Callable[[], SharePump]) -> None:
-        try:
-            self._pump = make_pump()
-            try:
-                while not self._is_done():
-                    self._pump.step()
-            finally:
-                self._pump.close()
-        except Exception as error:  # noqa: BLE001 - `take` raises it
-            failure = ConnectionError(f"the thread of the share consumer has failed: {error!r}")
+    def _notice_end(self, error: Exception | None) -> None:
+        if error is not None:
+            failure = ConnectionError(f"the share consumer has failed: {error!r}")
             failure.__cause__ = error
             self.failure = failure
-            self._on_jobs()
-        finally:
-            self._running.release()
-
-    def _is_done(self) -> bool:
-        if self._close_at_s is None:
-            return False
-        with self._lock:
-            return not self._holdings.has_unconfirmed() or monotonic() >= self._close_at_s
+            with suppress(Exception):  # it may be the cause, which `take` raises
+                self._on_jobs()
+        self._running.release()
 
     def _notice_sent(self) -> None:
         if self._awaited:

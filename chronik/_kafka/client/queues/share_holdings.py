@@ -76,6 +76,7 @@ class Holdings:
 
     def __init__(self) -> None:
         self.prefetch = 1
+        self.close_at_s: float | None = None
         self.calls = CallRules()
         self.suspect_delivery = SUSPECT_DELIVERY
         self.topics: frozenset[str] = frozenset()
@@ -163,8 +164,11 @@ class Holdings:
     def sources(self) -> set[TopicIdPartition]:
         return {source for source, _ in self._locked}
 
-    def has_unconfirmed(self) -> bool:
-        return any(not job.verdict.keeps_lock for job in self._locked.values())
+    def is_finished(self, now_s: float) -> bool:
+        """Whether the owner is closing, and its verdicts are confirmed or their time is over."""
+        if self.close_at_s is None:
+            return False
+        return now_s >= self.close_at_s or all(job.verdict.keeps_lock for job in self._locked.values())
 
     def is_due(self, job: Job) -> bool:
         return job in self._due.get(job.source, ())

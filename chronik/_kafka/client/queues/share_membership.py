@@ -6,18 +6,17 @@ The member reads all partitions of its topics, whatever the coordinator assigns.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import NamedTuple
 
 from chronik._clock import monotonic
-from chronik._kafka.client.connection.background import BackgroundClient
+from chronik._kafka.client.connection.background import BackgroundJobs
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import MetadataSnapshot
-from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.errors import NoBrokerError, RefusedError, UnreachableError, check
 from chronik._kafka.client.queues.share_holdings import TopicIdPartition
+from chronik._kafka.client.queues.share_loop import Shared
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
@@ -37,20 +36,23 @@ class Leader(NamedTuple):
 class ShareMembership:
     """`leaders`: the last known one of each partition. `readable`: ids of the topics that may be fetched. `changes` grows when either changes."""
 
-    def __init__(self, client: Client, group: str, member: str, prepare: Prepare, wakeup: Wakeup, report: Callable[[Exception], None]) -> None:
+    def __init__(
+        self, shared: Shared, group: str, member: str, prepare: Prepare, wake: Callable[[], None], report: Callable[[Exception], None]
+    ) -> None:
         self.leaders: dict[TopicIdPartition, Leader] = {}
         self.readable: frozenset[bytes] = frozenset()
         self.changes = 0
-        self._cache = client.cache
+        self._cache = shared.cache
         self._group = group
         self._member = member
         self._prepare = prepare
         self._report = report
-        self._finding = BackgroundClient(client.another(), wakeup)
-        self._beating = BackgroundClient(client.another(), wakeup)
+        self._finding = BackgroundJobs(shared.finding.submit, wake)
+        self._beating = BackgroundJobs(shared.beating.submit, wake)
         self._topics: frozenset[str] = frozenset()
         self._ids: dict[str, bytes | None] = {}
-        self._epoch = JOIN  # only the jobs of `_beating` use it
+        self._epoch = JOIN  # it belongs to the job of `_beating`, while there is one
+        self._is_leaving = False
         self._find_at_s = 0.0
         self._beat_at_s = 0.0
         self._incomplete = Backoff()  # while a topic or a leader is missing
@@ -60,7 +62,7 @@ class ShareMembership:
 
     @property
     def due_s(self) -> float:
-        """When `step` has the next request to start. The end of a request sets the wakeup."""
+        """When `step` has the next request to start. The end of a request calls `wake`."""
         return min(self._find_due_s, self._beat_due_s)
 
     @property
@@ -161,9 +163,16 @@ class ShareMembership:
         self._report(error)
         self._beat_at_s = 0.0
 
-    def close(self) -> None:
-        """Leave the group. If that fails, the coordinator removes the member after its session timeout."""
-        with suppress(RefusedError, UnreachableError, OSError):
-            self._beating.run(partial(self._heartbeat, topics=[]), 0)
-        self._beating.close()
-        self._finding.close()
+    def leave(self) -> bool:
+        """Call it in place of `step`, until it returns True. If the request fails, the coordinator removes the member after its session timeout."""
+        self._finding.withdraw()
+        if self._is_leaving:
+            self._beating.collect()
+            return self._beating.free_at_s < inf
+        if not self._beating.withdraw():
+            return False
+        if self._epoch == JOIN:
+            return True
+        self._is_leaving = True
+        self._beating.start(partial(self._heartbeat, topics=[]), lambda _: None, lambda _: None)
+        return False

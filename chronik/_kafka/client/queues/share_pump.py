@@ -1,24 +1,20 @@
-"""The background loop of a share consumer: fetches records, sends verdicts, renews locks, and follows the leaders.
+"""The background work of a share consumer: fetches records, sends verdicts, renews locks, and follows the leaders.
 
-It owns all sockets, and touches the holdings only under their lock. No failure of a broker ends it: it reports the error and tries again.
+A `ShareLoop` steps it. It touches the holdings only under their lock. No failure of a broker ends it: it reports the error and tries again.
 """
 
 from __future__ import annotations
 
 import logging
-import selectors
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, suppress
-from functools import partial
 from math import inf
 
 from chronik._clock import monotonic
-from chronik._kafka.client.connection.background import BackgroundClient
-from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.connection import Connection
-from chronik._kafka.client.connection.wakeup import Wakeup
-from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableError
+from chronik._kafka.client.errors import ClientError, UnreachableError
+from chronik._kafka.client.queues.share_channels import Channel
 from chronik._kafka.client.queues.share_holdings import Holdings, Job, TopicIdPartition
+from chronik._kafka.client.queues.share_loop import Seat, Shared
 from chronik._kafka.client.queues.share_membership import Prepare, ShareMembership
 from chronik._kafka.client.queues.share_session import Acknowledgement, Outcome, ShareSession
 from chronik._kafka.client.retries import Backoff
@@ -34,8 +30,8 @@ DOUBT_S, SILENCE_S = 1.5, 30.0
 class _Link:
     """The way to one leader. `sources`: the partitions of interest that it leads. `fetched`: those of them that are subscribed."""
 
-    def __init__(self, background: BackgroundClient) -> None:
-        self.background = background
+    def __init__(self) -> None:
+        self.channel: Channel | None = None
         self.backoff = Backoff()  # a connection alone is no success: a load balancer accepts it, too
         self.session: ShareSession | None = None
         self.sources: frozenset[TopicIdPartition] = frozenset()
@@ -43,50 +39,54 @@ class _Link:
 
 
 class SharePump:
-    """The I/O loop of one share consumer.
+    """The requests of one share consumer.
 
-    `wakeup` wakes it. It calls `on_jobs` when the owner should call `take`, and `on_sent` when verdicts have been sent.
+    `seat` wakes it. It calls `on_jobs` when the owner should call `take`, and `on_sent` when verdicts have been sent.
     """
 
     def __init__(
         self,
-        client: Client,
+        shared: Shared,
         group: str,
         member: str,
         prepare: Prepare,
         holdings: Holdings,
         lock: AbstractContextManager[object],
-        wakeup: Wakeup,
+        seat: Seat,
         on_jobs: Callable[[], None],
         on_sent: Callable[[], None],
         log: logging.Logger,
         errors: Backoff,
     ) -> None:
-        self._client = client
+        self._channels = shared.channels
         self._group = group
         self._member = member
         self._holdings = holdings
         self._lock = lock
-        self._wakeup = wakeup
+        self._seat = seat
         self._on_jobs = on_jobs
         self._on_sent = on_sent
         self._log = log
         self._errors = errors
-        self._membership = ShareMembership(client, group, self._member, prepare, wakeup, self._report)
-        self._selector = selectors.DefaultSelector()
-        self._selector.register(wakeup, selectors.EVENT_READ)
+        self._membership = ShareMembership(shared, group, member, prepare, seat.set, self._report)
         self._links: dict[int, _Link] = {}
         self._planned: tuple[int, frozenset[str]] | None = None
         self._renew_at_s = 0.0
         self._knows_begin = True
+        self._is_leaving = False
 
-    def descriptors(self) -> list[int]:
-        """Of the connections whose end gives the locks back."""
-        return [link.session.connection.fileno() for link in list(self._links.values()) if link.session is not None]
-
-    def step(self) -> None:
-        """Send what is due, then wait for responses or a wakeup."""
-        now_s = monotonic()
+    def step(self, now_s: float) -> float | None:
+        """Take the responses, and send what is due. Returns when to step again, or None when the member has left."""
+        for link in self._links.values():
+            try:
+                self._receive(link)
+            except (ClientError, OSError) as error:
+                self._fail(link, error)
+        with self._lock:
+            self._is_leaving |= self._holdings.is_finished(now_s)
+        if self._is_leaving:
+            self._drop_links(self._links.keys())
+            return None if self._membership.leave() else now_s + RENEW_S
         topics = self._holdings.topics
         self._membership.step(topics, now_s)
         if now_s >= self._renew_at_s:
@@ -95,23 +95,17 @@ class SharePump:
             self._plan(topics, now_s)
         wake_at_s = self._renew_at_s
         for node, link in self._links.items():
-            wake_at_s = min(wake_at_s, self._guarded(link, partial(self._serve, node, link, now_s)))
-        wake_at_s = min(wake_at_s, self._membership.due_s)
-        for key, _ in self._selector.select(max(wake_at_s - monotonic(), 0)):
-            if key.data is None:
-                self._wakeup.wait(0)
-            else:
-                self._guarded(key.data, partial(self._receive, key.data))
+            try:
+                due_s = self._serve(node, link, now_s)
+            except (ClientError, OSError) as error:
+                self._fail(link, error)
+                due_s = link.backoff.retry_at_s
+            wake_at_s = min(wake_at_s, due_s)
+        return min(wake_at_s, self._membership.due_s)
 
     def close(self) -> None:
-        for link in self._links.values():
-            if link.session is not None:
-                with suppress(OSError, RefusedError):
-                    link.session.end()
-            link.background.close()
-        self._links = {}
-        self._selector.close()
-        self._membership.close()
+        self._drop_links(self._links.keys())
+        self._membership.leave()
 
     # Leaders
 
@@ -124,8 +118,8 @@ class SharePump:
             self._on_jobs()
         for link in self._links.values():
             silence_s = 0.0 if link.session is None else link.session.silence_s(now_s)
-            if silence_s > SILENCE_S:
-                self._fail(link, UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
+            if link.channel is not None and silence_s > SILENCE_S:
+                link.channel.carrier.fail(UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
             elif silence_s > DOUBT_S:
                 self._membership.refresh_leaders()
 
@@ -141,13 +135,10 @@ class SharePump:
         led: dict[int, set[TopicIdPartition]] = {}
         for source in fetched | (held & membership.leaders.keys()):
             led.setdefault(membership.leaders[source].node, set()).add(source)
-        for node in self._links.keys() - led.keys():
-            link = self._links.pop(node)
-            self._disconnect(link)
-            link.background.close()
+        self._drop_links(self._links.keys() - led.keys())
         for node, sources in led.items():
             if node not in self._links:
-                self._links[node] = _Link(BackgroundClient(self._client.another(), self._wakeup))
+                self._links[node] = _Link()
             link = self._links[node]
             with self._lock:
                 self._holdings.repeat_all(sources - link.sources, now_s)
@@ -156,20 +147,20 @@ class SharePump:
             link.sources = frozenset(sources)
             link.fetched = frozenset(sources & fetched)
 
-    def _connect(self, node: int, link: _Link) -> None:
-        def connected(connection: Connection) -> None:
-            link.session = ShareSession(connection, self._group, self._member, self._holdings.calls)
-            self._selector.register(connection, selectors.EVENT_READ, link)
-            with self._lock:
-                self._holdings.repeat_all(link.sources, monotonic())
-
-        link.background.start(partial(Client.broker, node_id=node), connected, partial(self._fail, link))
+    def _drop_links(self, nodes: Iterable[int]) -> None:
+        """Their connections may stay open for other members, so only the end of the session gives the locks back."""
+        for node in list(nodes):
+            link = self._links.pop(node)
+            if link.session is not None:
+                with suppress(ClientError, OSError):
+                    link.session.end()
+            self._disconnect(link)
 
     def _disconnect(self, link: _Link) -> None:
-        if link.session is not None:
-            self._selector.unregister(link.session.connection)
-            link.session.connection.close()
-            link.session = None
+        if link.channel is not None:
+            link.channel.close()
+        link.channel = None
+        link.session = None
 
     def _fail(self, link: _Link, error: Exception) -> None:
         if link.session is not None and link.backoff.error is None:
@@ -177,26 +168,20 @@ class SharePump:
         self._disconnect(link)
         self._back_off(link, error)
 
-    def _guarded(self, link: _Link, work: Callable[[], float]) -> float:
-        try:
-            return work()
-        except (ClientError, OSError) as error:
-            self._fail(link, error)
-            return link.backoff.retry_at_s
-
     # Requests
 
     def _serve(self, node: int, link: _Link, now_s: float) -> float:
         """Connect, or send the requests that are due. Returns when to look again."""
-        link.background.collect()
         if now_s < link.backoff.retry_at_s:
             return link.backoff.retry_at_s
-        if link.session is None:
-            if link.background.is_free:
-                self._connect(node, link)
-            return link.background.free_at_s
-        if link.session.awaits_login:
+        if link.channel is None:
+            link.channel = self._channels.open(node, self._seat.mark)
+        if not link.channel.is_ready:
             return inf
+        if link.session is None:
+            link.session = ShareSession(link.channel, self._group, self._member, self._holdings.calls)
+            with self._lock:
+                self._holdings.repeat_all(link.sources, now_s)
         return self._send_due(link, link.session, now_s)
 
     def _send_due(self, link: _Link, session: ShareSession, now_s: float) -> float:
@@ -249,11 +234,14 @@ class SharePump:
 
     # Responses
 
-    def _receive(self, link: _Link) -> float:
+    def _receive(self, link: _Link) -> None:
+        channel = link.channel
         session = link.session
-        while session is not None:
+        if channel is None:
+            return
+        while session is not None and channel.responses:
             was_fetching = session.is_fetching
-            answer = session.receive()
+            answer = session.receive(*channel.responses.popleft())
             now_s = monotonic()
             has_fetched = was_fetching and not session.is_fetching and not answer.problems
             has_acknowledged = any(outcome.error is None for outcome in answer.outcomes)
@@ -268,9 +256,8 @@ class SharePump:
                     for job in answer.jobs:
                         self._holdings.add(job, now_s)
                 self._on_jobs()
-            if not session.connection.has_decrypted_bytes:
-                break
-        return 0.0
+        if channel.error is not None:
+            self._fail(link, channel.error)
 
     def _conclude(self, link: _Link, outcome: Outcome, now_s: float) -> None:
         acks, error = outcome

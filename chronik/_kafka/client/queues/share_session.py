@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from chronik._clock import monotonic
-from chronik._kafka.client.connection.connection import Connection
-from chronik._kafka.client.errors import LeaderRefusedError, NetworkError, RefusedError, check
+from chronik._kafka.client.errors import LeaderRefusedError, RefusedError, check
+from chronik._kafka.client.queues.share_channels import Channel
 from chronik._kafka.client.queues.share_holdings import Job, TopicIdPartition
 from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
 from chronik._kafka.records.reader import Record, RecordError, read_batches
 from chronik._kafka.sharing import CLOSE, EPOCH_MAX, OPEN, PREFETCH, CallRules, Verdict
 
-VERSION = 2
-"""The first that renews locks."""
 WAIT_MS = 500
 RESPONSE_BYTES = 4 << 20
 
@@ -49,27 +46,22 @@ class ShareSession:
     `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none.
     """
 
-    def __init__(self, connection: Connection, group: str, member: str, calls: CallRules) -> None:
-        self.connection = connection
+    def __init__(self, channel: Channel, group: str, member: str, calls: CallRules) -> None:
+        self._channel = channel
         self.is_fetching = False
         self.is_idle = False
         self._group = group
         self._member = member
         self._calls = calls
         self._epoch = OPEN
-        self._sent: deque[_Sent] = deque()
+        self._sent: dict[int, _Sent] = {}
         self._fetched: frozenset[TopicIdPartition] = frozenset()
         self._sources: dict[tuple[bytes, int], TopicIdPartition] = {}
         self.fetch(frozenset(), 0, [])  # the request that opens a session may not acknowledge
 
-    @property
-    def awaits_login(self) -> bool:
-        """Whether further requests must wait for the responses, so that the login can be renewed."""
-        return bool(self._sent) and self.connection.renews_login
-
     def silence_s(self, now_s: float) -> float:
         """For how long the oldest request has had no response."""
-        return now_s - self._sent[0].at_s if self._sent else 0.0
+        return now_s - next(iter(self._sent.values())).at_s if self._sent else 0.0
 
     # Requests
 
@@ -116,17 +108,13 @@ class ShareSession:
         request.member_id = self._member
         request.share_session_epoch = self._epoch
         self._epoch = self._epoch % EPOCH_MAX + 1
-        self.connection.start(request, VERSION)
-        self._sent.append(sent)
+        self._sent[self._channel.send(request, sent.response)] = sent
 
     # Responses
 
-    def receive(self) -> Answer:
-        """Call it when the connection is readable."""
-        if not self._sent:
-            raise NetworkError(f"{self.connection.address} closed the connection")
-        sent = self._sent.popleft()
-        response: Any = self.connection.finish(sent.response, VERSION)
+    def receive(self, number: int, response: Any) -> Answer:
+        """Call it with each response of the channel."""
+        sent = self._sent.pop(number)
         check(response.error_code, f"share group {self._group}", response.error_message)
         results = {(topic.topic_id, one.partition_index): one for topic in response.responses for one in topic.partitions}
         is_fetch = sent.response is share_fetch.ShareFetchResponse

@@ -21,12 +21,11 @@ _S_hhx = Struct(">hhx")
 _S_hi = Struct(">hi")
 _S_i = Struct(">i")
 _S_iB = Struct(">iB")
-_S_ix = Struct(">ix")
 _S_q = Struct(">q")
 
 
 class ApiVersionsRequest(Message):
-    __slots__ = ("client_software_name", "client_software_version", "cluster_id", "node_id")
+    __slots__ = ("client_software_name", "client_software_version", "cluster_id", "node_id", "any_order")
 
     api_key = 18
     min_version = 0
@@ -37,6 +36,7 @@ class ApiVersionsRequest(Message):
     client_software_version: str
     cluster_id: str | None
     node_id: int
+    any_order: bool
 
     def __init__(
         self,
@@ -45,11 +45,13 @@ class ApiVersionsRequest(Message):
         client_software_version: str = '',
         cluster_id: str | None = None,
         node_id: int = -1,
+        any_order: bool = False,
     ) -> None:
         self.client_software_name = client_software_name
         self.client_software_version = client_software_version
         self.cluster_id = cluster_id
         self.node_id = node_id
+        self.any_order = any_order
 
 
 class ApiVersion(Structure):
@@ -110,7 +112,7 @@ class FinalizedFeatureKey(Structure):
 
 
 class ApiVersionsResponse(Message):
-    __slots__ = ("error_code", "api_keys", "throttle_time_ms", "supported_features", "finalized_features_epoch", "finalized_features", "zk_migration_ready")
+    __slots__ = ("error_code", "api_keys", "throttle_time_ms", "supported_features", "finalized_features_epoch", "finalized_features", "zk_migration_ready", "any_order")
 
     api_key = 18
     min_version = 0
@@ -124,6 +126,7 @@ class ApiVersionsResponse(Message):
     finalized_features_epoch: int
     finalized_features: list[FinalizedFeatureKey]
     zk_migration_ready: bool
+    any_order: bool
 
     def __init__(
         self,
@@ -135,6 +138,7 @@ class ApiVersionsResponse(Message):
         finalized_features_epoch: int = -1,
         finalized_features: list[FinalizedFeatureKey] = UNSET,
         zk_migration_ready: bool = False,
+        any_order: bool = False,
     ) -> None:
         self.error_code = error_code
         self.api_keys = [] if api_keys is UNSET else api_keys
@@ -143,6 +147,7 @@ class ApiVersionsResponse(Message):
         self.finalized_features_epoch = finalized_features_epoch
         self.finalized_features = [] if finalized_features is UNSET else finalized_features
         self.zk_migration_ready = zk_migration_ready
+        self.any_order = any_order
 
 
 def _decode_api_versions_request_v0(buffer, position, size):
@@ -151,6 +156,7 @@ def _decode_api_versions_request_v0(buffer, position, size):
     item.client_software_version = ''
     item.cluster_id = None
     item.node_id = -1
+    item.any_order = False
     return item, position
 
 
@@ -185,13 +191,31 @@ def _decode_api_versions_request_v3(buffer, position, size):
         raise bad_length("ApiVersionsRequest.client_software_version", position, -1)
     _tags = buffer[position]
     position += 1
+    any_order = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("ApiVersionsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("ApiVersionsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                any_order = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsRequest.any_order", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(ApiVersionsRequest)
     item.client_software_name = client_software_name
     item.client_software_version = client_software_version
     item.cluster_id = None
     item.node_id = -1
+    item.any_order = any_order
     return item, position
 
 
@@ -210,7 +234,18 @@ def _encode_api_versions_request_v3(out, item):
     else:
         write_uvarint(out, _n)
     out += _raw
-    out.append(0)
+    if item.any_order:
+        _count = 0
+        _section = bytearray()
+        if item.any_order:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.any_order)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 def _decode_api_versions_request_v5(buffer, position, size):
@@ -252,13 +287,31 @@ def _decode_api_versions_request_v5(buffer, position, size):
         cluster_id = None
     node_id, _tags = _S_iB.unpack_from(buffer, position)
     position += 5
+    any_order = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("ApiVersionsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("ApiVersionsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                any_order = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsRequest.any_order", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(ApiVersionsRequest)
     item.client_software_name = client_software_name
     item.client_software_version = client_software_version
     item.cluster_id = cluster_id
     item.node_id = node_id
+    item.any_order = any_order
     return item, position
 
 
@@ -289,7 +342,19 @@ def _encode_api_versions_request_v5(out, item):
     else:
         write_uvarint(out, _n)
     out += _raw
-    out += _S_ix.pack(item.node_id)
+    out += _S_i.pack(item.node_id)
+    if item.any_order:
+        _count = 0
+        _section = bytearray()
+        if item.any_order:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.any_order)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 ApiVersionsRequest._decoders = (
@@ -342,6 +407,7 @@ def _decode_api_versions_response_v0(buffer, position, size):
     item.finalized_features_epoch = -1
     item.finalized_features = []
     item.zk_migration_ready = False
+    item.any_order = False
     return item, position
 
 
@@ -377,6 +443,7 @@ def _decode_api_versions_response_v1(buffer, position, size):
     item.finalized_features_epoch = -1
     item.finalized_features = []
     item.zk_migration_ready = False
+    item.any_order = False
     return item, position
 
 
@@ -479,6 +546,7 @@ def _decode_api_versions_response_v3(buffer, position, size):
     finalized_features_epoch = -1
     finalized_features = []
     zk_migration_ready = False
+    any_order = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -528,6 +596,11 @@ def _decode_api_versions_response_v3(buffer, position, size):
                 position += 1
                 if position != _tag_end:
                     raise bad_tag("ApiVersionsResponse.zk_migration_ready", position, _tag_end)
+            elif _tag == 10000:
+                any_order = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsResponse.any_order", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ApiVersionsResponse)
@@ -538,6 +611,7 @@ def _decode_api_versions_response_v3(buffer, position, size):
     item.finalized_features_epoch = finalized_features_epoch
     item.finalized_features = finalized_features
     item.zk_migration_ready = zk_migration_ready
+    item.any_order = any_order
     return item, position
 
 
@@ -581,7 +655,7 @@ def _encode_api_versions_response_v3(out, item):
     if _items:
         _encode_api_version_list_v3(out, _items)
     out += _S_i.pack(item.throttle_time_ms)
-    if item.supported_features or item.finalized_features_epoch != -1 or item.finalized_features or item.zk_migration_ready:
+    if item.supported_features or item.finalized_features_epoch != -1 or item.finalized_features or item.zk_migration_ready or item.any_order:
         _count = 0
         _section = bytearray()
         if item.supported_features:
@@ -618,6 +692,11 @@ def _encode_api_versions_response_v3(out, item):
             _body = bytearray()
             _body += _S_t.pack(item.zk_migration_ready)
             write_tag(_section, 3, _body)
+        if item.any_order:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.any_order)
+            write_tag(_section, 10000, _body)
         write_uvarint(out, _count)
         out += _section
     else:

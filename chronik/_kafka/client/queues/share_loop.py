@@ -1,0 +1,189 @@
+"""The one thread that does the I/O of all share consumers of a process and cluster (docs/adr/0137).
+
+It is a thread of the operating system, also under gevent, and opens all its sockets itself. It ends with its last consumer.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import selectors
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+
+from chronik._clock import monotonic
+from chronik._forks import PerProcess, abandon_after_fork
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.metadata import MetadataCache
+from chronik._kafka.client.connection.pool import ClientPool
+from chronik._kafka.client.connection.wakeup import Wakeup
+from chronik._kafka.client.queues.share_channels import Channels
+
+HEARTBEATS_AT_ONCE = 3
+"""Each needs a thread while it runs, and keeps a connection to every coordinator."""
+
+
+def native(name: str) -> Any:
+    """A function of `_thread` as it was before gevent replaced it."""
+    monkey = sys.modules.get("gevent.monkey")
+    return getattr(_thread, name) if monkey is None else monkey.get_original("_thread", name)
+
+
+class Shared(NamedTuple):
+    """The ways to the cluster that all pumps of a loop use. `finding` is apart, because a new leader must be found within seconds."""
+
+    cache: MetadataCache
+    channels: Channels
+    finding: ClientPool
+    beating: ClientPool
+
+
+class Pump(Protocol):
+    """The work of a loop for one consumer."""
+
+    def step(self, now_s: float) -> float | None:
+        """Do what is due, without waiting. Returns when to step again, or None at the end."""
+
+    def close(self) -> None:
+        """Let go of all that is shared, also after a step has raised."""
+
+
+class Seat:
+    """The place of one consumer in a loop. The loop's thread calls `make_pump`, and in the end `on_end`, with the exception if there was one."""
+
+    def __init__(self, make_pump: Callable[[Shared], Pump], on_end: Callable[[Exception | None], None]) -> None:
+        self.on_end = on_end
+        self.due_s = 0.0
+        self.is_woken = False
+        self._make_pump = make_pump
+        self._pump: Pump | None = None
+        self._loop: ShareLoop | None = None
+
+    def join(self, client: Client) -> None:
+        """Clients with the same cache and timeout share a loop. They have the same login, too."""
+        registry = _registry.get()
+        key = client.cache, client.seconds
+        with registry.lock:
+            if key not in registry.loops:
+                registry.loops[key] = ShareLoop(client, registry.lock, partial(registry.loops.pop, key))
+            self._loop = registry.loops[key]
+            self._loop.seats += (self,)
+        self.set()
+
+    def set(self) -> None:
+        """Let the pump step soon. For any thread."""
+        self.is_woken = True
+        if self._loop is not None:
+            self._loop.wake()
+
+    def mark(self) -> None:
+        """The same for the loop's own thread, without a system call."""
+        self.is_woken = True
+
+    def step(self, shared: Shared) -> bool:
+        """Returns whether it goes on."""
+        self.is_woken = False
+        if self._pump is None:
+            self._pump = self._make_pump(shared)
+        due_s = None
+        try:
+            due_s = self._pump.step(monotonic())
+        finally:
+            if due_s is None:
+                self._pump.close()
+            else:
+                self.due_s = due_s
+        return due_s is not None
+
+
+class ShareLoop:
+    """Steps the pumps that are woken or due. An exception of one ends only that one.
+
+    `seats` is replaced under `lock`, which the creator holds until it has added the first. `retire` lets no further seat find the loop.
+    """
+
+    def __init__(self, client: Client, lock: Any, retire: Callable[[], object]) -> None:
+        self.seats: tuple[Seat, ...] = ()
+        self._client = client
+        self._lock = lock
+        self._retire = retire
+        self._wakeup: Wakeup | None = None
+        self._channels: Channels | None = None
+        abandon_after_fork(self)
+        native("start_new_thread")(self._run, ())
+
+    def wake(self) -> None:
+        if self._wakeup is not None:
+            self._wakeup.set()
+
+    def abandon(self) -> None:
+        """For the child of a fork, which has no thread. Its copies of the sockets would keep the locks of a killed parent."""
+        descriptors = [] if self._channels is None else self._channels.descriptors()
+        with open(os.devnull, "rb") as nothing:
+            for descriptor in descriptors:
+                with suppress(OSError):
+                    os.dup2(nothing.fileno(), descriptor, inheritable=False)  # the socket object still closes this number later
+
+    def _run(self) -> None:
+        with self._lock:
+            pass  # now it has its first seat
+        try:
+            with ExitStack() as stack:
+                selector = stack.enter_context(selectors.DefaultSelector())
+                shared = self._open(stack, selector)
+                while self.seats:
+                    self._turn(shared, selector)
+        except Exception as error:  # noqa: BLE001 - each consumer raises it
+            while self.seats:
+                self._end(self.seats[0], error)
+
+    def _open(self, stack: ExitStack, selector: selectors.BaseSelector) -> Shared:
+        self._wakeup = stack.enter_context(closing(Wakeup()))
+        selector.register(self._wakeup, selectors.EVENT_READ, partial(self._wakeup.wait, 0))
+        self._channels = stack.enter_context(closing(Channels(self._client, selector, self._wakeup)))
+        finding = stack.enter_context(closing(ClientPool(self._client, 1)))
+        beating = stack.enter_context(closing(ClientPool(self._client, HEARTBEATS_AT_ONCE)))
+        return Shared(self._client.cache, self._channels, finding, beating)
+
+    def _turn(self, shared: Shared, selector: selectors.BaseSelector) -> None:
+        """Wait for a response, a wakeup or a time, and then step those whom it concerns."""
+        now_s = monotonic()
+        due_s = min([0.0 if seat.is_woken else seat.due_s for seat in self.seats])
+        due_s = min(due_s, shared.finding.step(now_s), shared.beating.step(now_s))
+        for key, _ in selector.select(max(due_s - monotonic(), 0)):
+            key.data()
+        shared.channels.step()
+        now_s = monotonic()
+        for seat in self.seats:
+            if seat.is_woken or seat.due_s <= now_s:
+                self._step(seat, shared)
+
+    def _step(self, seat: Seat, shared: Shared) -> None:
+        try:
+            goes_on = seat.step(shared)
+        except Exception as error:  # noqa: BLE001 - its consumer raises it
+            self._end(seat, error)
+            return
+        if not goes_on:
+            self._end(seat, None)
+
+    def _end(self, seat: Seat, error: Exception | None) -> None:
+        with self._lock:
+            self.seats = tuple(one for one in self.seats if one is not seat)
+            if not self.seats:
+                self._retire()
+        seat.on_end(error)
+
+
+class _Registry:
+    """The running loops of one process."""
+
+    def __init__(self) -> None:
+        self.lock = native("RLock")()
+        self.loops: dict[tuple[MetadataCache, float], ShareLoop] = {}
+
+
+_registry = PerProcess(_Registry)
