@@ -1,4 +1,4 @@
-"""DeleteShareGroupOffsets (key 92), version 0: make an empty share group forget topics."""
+"""DeleteShareGroupOffsets (key 92), version 0: make a share group forget topics that no member reads."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ async def handle(services: Services, request: Request, body: DeleteShareGroupOff
     for asked in body.topics:
         topic = services.topic(asked.topic_name)
         results.append(TopicResult(topic_name=asked.topic_name, topic_id=ZERO_ID if topic is None else topic.topic_id))
-    deleted = await services.broker.shares.administration.delete_offsets(body.group_id, [result.topic_id for result in results])
+    deleted = await services.broker.shares.administration.delete_offsets(body.group_id, {result.topic_name: result.topic_id for result in results})
     for result in results:
         if result.topic_id not in deleted:
             result.error_code, result.error_message = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "The group has no offsets of such a topic."

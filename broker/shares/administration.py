@@ -1,11 +1,11 @@
-"""Changes of an empty share group that reach from its coordinator to its partitions. Nobody can join meanwhile.
+"""Changes of a share group that reach from its coordinator to partitions that no member reads. Nobody can join or subscribe meanwhile.
 
 The coordinator stores a topic before its partitions get state, and forgets it after they have deleted theirs. So a change that fails can be repeated.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from typing import TypeVar
 
@@ -40,9 +40,11 @@ class ShareAdministration:
         return result
 
     @asynccontextmanager
-    async def _reserved(self, group_id: str, create: bool = False) -> AsyncIterator[ShareGroup]:
+    async def _reserved(
+        self, group_id: str, create: bool = False, check: Callable[[ShareGroup], None] = ShareGroup.check_unused
+    ) -> AsyncIterator[ShareGroup]:
         group = await self._run(group_id, ShareGroup.stored, create)
-        group.check_unused()
+        check(group)
         group.reserved = True
         try:
             yield group
@@ -61,10 +63,10 @@ class ShareAdministration:
             await self._run(group_id, prepare)
             return await self._positions.set(group_id, offsets)
 
-    async def delete_offsets(self, group_id: str, topic_ids: Iterable[bytes]) -> set[bytes]:
-        """Returns those of the topics that the group knew."""
-        async with self._reserved(group_id) as group:
-            known = group.topics.keys() & set(topic_ids)
+    async def delete_offsets(self, group_id: str, topics: Mapping[str, bytes]) -> set[bytes]:
+        """`topics`: ids by name. Returns those that the group knew. Unlike in Kafka, members may read other topics meanwhile."""
+        async with self._reserved(group_id, check=lambda group: group.check_unread(topics)) as group:
+            known = group.topics.keys() & set(topics.values())
             await self._clear(group_id, sorted(known))
             await self._run(group_id, lambda current: current.remove_topics(known))
             return known

@@ -224,14 +224,24 @@ def resend(
 
 
 @command(app, "delete")
-def delete(session: Session, name: Name, yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False) -> Answer:
+def delete(
+    session: Session,
+    name: Name,
+    topic: Annotated[list[str] | None, typer.Option("--topic", help="Only take this topic out of the group, with its unfinished jobs.")] = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+) -> Answer:
     """Delete a group with its offsets.
 
-    Its consumers must be stopped.
+    Its consumers must be stopped; with --topic, only those of that topic.
     """
     from chronik._kafka.client.administration import groups
+    from cli.ctl.group_topics import take_out
 
+    if topic and len(topic) > 1:
+        raise usage("take out one topic at a time")
     with session.kafka() as client:
+        if topic:
+            return take_out(session, client, name, topic[0], yes)
         session.confirm(f"Delete group {name} with its offsets?", yes)
         groups.delete(client, name)
     return Answer({"deleted": name}, [f"deleted group {name}"])

@@ -116,6 +116,7 @@ class ShareGroup(ManagedGroup):
         topics = before.topics if beat.topics is None else tuple(sorted(set(beat.topics)))
         subscription = Subscription(before.rack if beat.rack is None else beat.rack, beat.client_id, beat.client_host, topics)
         if known is None or subscription != before:
+            self._check_not_reserved()
             value = subscription.encode()
             self.surroundings.check_room(self.group_id, len(value.data) - len(before.encode().data))
             self.surroundings.check_memory(self.group_id, subscription.memory_bytes() - (before.memory_bytes() if known else 0))
@@ -135,7 +136,6 @@ class ShareGroup(ManagedGroup):
             return
         if beat.epoch != JOIN:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Member {beat.member_id} is not in the group; it must join again.")
-        self._check_not_reserved()
         if len(self.members) >= (size_max := int_setting(self.surroundings.settings, "group.share.max.size")):
             raise KafkaError(ErrorCode.GROUP_MAX_SIZE_REACHED, f"The group has reached group.share.max.size={size_max}.")
 
@@ -198,6 +198,12 @@ class ShareGroup(ManagedGroup):
     def check_unused(self) -> None:
         if self.members:
             raise KafkaError(ErrorCode.NON_EMPTY_GROUP, "The group has members; stop them first.")
+        self._check_not_reserved()
+
+    def check_unread(self, topics: Iterable[str]) -> None:
+        for name in topics:
+            if self.has_subscribers(name):
+                raise KafkaError(ErrorCode.NON_EMPTY_GROUP, f"Members of the group read topic {name}; stop them first.")
         self._check_not_reserved()
 
     def _check_not_reserved(self) -> None:

@@ -12,7 +12,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import Cause, ClientError, RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol._generated import delete_groups, list_groups, offset_commit, offset_fetch
+from chronik._kafka.protocol._generated import delete_groups, list_groups, offset_commit, offset_delete, offset_fetch
 
 Row = dict[str, Any]
 
@@ -202,6 +202,21 @@ def delete(client: Client, group: str) -> None:
         check(answer.error_code, f"delete group {group}", why)
 
     client.retry(attempt, repeatable=False)
+
+
+def delete_offsets(client: Client, group: str, topic: str, numbers: Iterable[int]) -> None:
+    """For a consumer group. No member may read the topic."""
+    partitions = [offset_delete.OffsetDeleteRequestPartition(partition_index=number) for number in numbers]
+    request = offset_delete.OffsetDeleteRequest(group_id=group, topics=[offset_delete.OffsetDeleteRequestTopic(name=topic, partitions=partitions)])
+    what = f"take topic {topic} out of group {group}"
+
+    def attempt() -> None:
+        answer = client.coordinator(group).ask(request, offset_delete.OffsetDeleteResponse)
+        check(answer.error_code, what)
+        for one in answer.topics[0].partitions:
+            check(one.error_code, what)
+
+    client.retry(attempt)
 
 
 def of_topic(client: Client, topic: str, partitions: list[int]) -> tuple[list[Row], list[int]]:

@@ -8,7 +8,9 @@ from typing import NamedTuple
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import UnsupportedApiError, check
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
+from chronik._kafka.protocol._generated import delete_share_group_offsets as delete
 from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
 
 
@@ -49,6 +51,21 @@ def has_jobs(client: Client, group: str) -> bool:
         return bool(positions(client, group))
     except UnsupportedApiError:
         return False
+
+
+def forget_topic(client: Client, group: str, topic: str) -> bool:
+    """Drop the group's jobs of a topic that no member reads. Returns whether the group has had the topic."""
+    request = delete.DeleteShareGroupOffsetsRequest(group_id=group, topics=[delete.DeleteShareGroupOffsetsRequestTopic(topic_name=topic)])
+
+    def attempt() -> bool:
+        answer = client.coordinator(group).ask(request, delete.DeleteShareGroupOffsetsResponse)
+        result = answer if answer.error_code else answer.responses[0]
+        if result.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION):
+            return False
+        check(result.error_code, f"take topic {topic} out of group {group}", result.error_message)
+        return True
+
+    return client.retry(attempt, repeatable=False)
 
 
 def reset(client: Client, group: str, offsets: Mapping[TopicPartition, int]) -> None:
