@@ -20,6 +20,7 @@ UNREAD_RETENTION_MS = str(100 * 365 * 86_400_000)
 """Marks a topic that no group has read."""
 UNREAD = {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": UNREAD_RETENTION_MS}
 DEAD_LETTERS = UNREAD | {"retention.ms": "-1", "max.message.bytes": str(MESSAGE_BYTES_MAX + 4096), "errors.deadletterqueue.group.enable": "true"}
+_DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 
 Create = Callable[[Client, str], None]
 """Requests a topic by its name."""
@@ -61,6 +62,61 @@ def ensure_topic(client: Client, name: str, create: Create) -> MetadataResponseT
     return client.retry(known)
 
 
+class _GroupWatch:
+    """Brings back the settings and the dead-letter topic of a group after they were deleted. A changed value is left to the operator."""
+
+    def __init__(self, group: str, ensure_group: Callable[[Client], None], log: logging.Logger) -> None:
+        self._group = group
+        self._ensure_group = ensure_group
+        self._log = log
+        self._settings: dict[str, str] = {}  # those that the group itself had at the last look
+        self._missing: str | None = None  # the dead-letter topic that it has warned of
+
+    def set_up(self, client: Client) -> None:
+        self._ensure_group(client)
+        self._settings = self._read(client)
+
+    def repair(self, client: Client) -> None:
+        """Raises ClientError if settings cannot be restored, because jobs could be lost without them."""
+        present = self._read(client)
+        deleted = self._settings.keys() - present.keys()
+        if deleted:
+            self.set_up(client)
+        else:
+            self._settings = present
+        restored = sorted(deleted & self._settings.keys())
+        if restored:
+            self._log.warning("Settings of group %s were deleted, and are set again: %s", self._group, ", ".join(restored))
+        if self._settings.get(_DEAD_LETTER_TOPIC):
+            self._repair_dead_letters(client, self._settings[_DEAD_LETTER_TOPIC])
+
+    def _read(self, client: Client) -> dict[str, str]:
+        return {row["name"]: row["value"] for row in topics.settings(client, "group", self._group) if row["changed"]}
+
+    def _repair_dead_letters(self, client: Client, name: str) -> None:
+        """Without their topic they only wait, so the consumer goes on in any case."""
+        if client.metadata([name]).topics[0].error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            self._missing = None
+            return
+        if name == self._missing:
+            return
+        if self._maybe_create(client, name):
+            self._log.warning("Topic %s was deleted, and is created again for the dead letters of group %s", name, self._group)
+            return
+        self._missing = name
+        command = " --config ".join([f"kraft-ctl topic create {name}", *(f"{key}={value}" for key, value in DEAD_LETTERS.items())])
+        self._log.warning("Dead letters of group %s wait, because their topic does not exist. Run: %s", self._group, command)
+
+    def _maybe_create(self, client: Client, name: str) -> bool:
+        """It does not if an operator has named the topic, or a right is missing."""
+        try:
+            self._ensure_group(client)
+        except RefusedError as error:
+            if error.code not in DENIED:
+                raise
+        return find_topic(client, name) is not None
+
+
 class Provisioner:
     """Keeps the topics and the group of one consumer usable, also after they were deleted or the cluster was replaced. It is a `Prepare`.
 
@@ -70,23 +126,31 @@ class Provisioner:
     def __init__(self, group: str, create: Create, ensure_group: Callable[[Client], None], retention_ms: str | None, log: logging.Logger) -> None:
         self._group = group
         self._create = create
-        self._ensure_group = ensure_group
         self._retention_ms = retention_ms
         self._log = log
-        self._checked: set[bytes] = set()
+        self._checked: dict[str, bytes] = {}
+        self._group_watch = _GroupWatch(group, ensure_group, log)
         self._bounded: set[bytes] = set()
 
     def __call__(self, client: Client, ids: Mapping[str, bytes | None]) -> None:
         existing = {name: topic_id for name, topic_id in ids.items() if topic_id is not None}
         for name in ids.keys() - existing.keys():
             ensure_topic(client, name, self._create)
-        if not self._checked.issuperset(existing.values()):
-            self._ensure_group(client)
-            self._checked = set(existing.values())
+        if not existing.items() <= self._checked.items():
+            self._group_watch.set_up(client)
+            self._note_ids(existing)
             return  # the group has yet to begin
+        self._group_watch.repair(client)
         unbounded = {name: topic_id for name, topic_id in existing.items() if topic_id not in self._bounded}
         if unbounded:
             self._bound_retention(client, unbounded)
+
+    def _note_ids(self, ids: Mapping[str, bytes]) -> None:
+        for name, topic_id in ids.items():
+            if self._checked.get(name, topic_id) != topic_id:
+                advice = "To delete a topic for good, first stop those who send to it or handle it"
+                self._log.warning("Topic %s was deleted and created again; group %s goes on with the new one. %s", name, self._group, advice)
+        self._checked.update(ids)
 
     def _bound_retention(self, client: Client, ids: Mapping[str, bytes]) -> None:
         """Finished records may be deleted once the group holds the others."""

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, suppress
 from math import inf
 
 from chronik._clock import monotonic
-from chronik._kafka.client.errors import ClientError, UnreachableError
+from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableError
 from chronik._kafka.client.queues.share_channels import Channel
 from chronik._kafka.client.queues.share_holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.client.queues.share_loop import Seat, Shared
@@ -296,4 +296,14 @@ class SharePump:
     def _report(self, error: Exception) -> None:
         self._errors.fail(error, monotonic())
         level = logging.WARNING if self._errors.take_warning() else logging.DEBUG
-        self._log.log(level, "%s. Trying again", str(error).rstrip("."))
+        self._log.log(level, "%s%s. Trying again", str(error).rstrip("."), _remedy(error))
+
+
+def _remedy(error: Exception) -> str:
+    """For what an operator may have deleted."""
+    code = error.code if isinstance(error, RefusedError) else None
+    if code in (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.GROUP_AUTHORIZATION_FAILED):
+        return ". `kraft-ctl acl add` grants rights"
+    if code == ErrorCode.SASL_AUTHENTICATION_FAILED:
+        return ". Check the password, and that `kraft-ctl user list` has the user"
+    return ""
