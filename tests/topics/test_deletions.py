@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 import chronik
-from chronik._kafka.client.administration import groups
+from chronik._cluster.handle import ClusterHandle
+from chronik._kafka.client.administration import groups, users
 from cli.ctl.command import Exit
 from tests.integration.commands import ctl
 from tests.topics.support import PATIENCE_S, client_of, settings
@@ -37,10 +38,6 @@ async def handled(kafka, topic, value, seen):
 
 async def logged(kafka, caplog, text):
     await kafka.async_wait_for(lambda: text in caplog.text, PATIENCE_S)
-
-
-def as_root(kafka, line):
-    return ctl(kafka, line, user="root", password="secret")
 
 
 async def test_topics_and_settings_come_back_and_the_group_cannot_be_deleted(kafka, caplog):
@@ -94,7 +91,7 @@ async def test_a_deleted_right_stops_only_its_handler_and_a_deleted_user_is_name
     kafka.allow("shop", "all", group="billing")
     async with chronik.running(handler(orders, "mail", mailed)) as mail, chronik.running(handler(orders, "billing", billed)):
         await handled(kafka, orders, "first", billed)
-        as_root(kafka, "acl remove User:shop --group billing --operation all --yes")
+        ctl(kafka, "acl remove User:shop --group billing --operation all --yes", user="root", password="secret")
         await logged(kafka, caplog, "share group billing")
         assert "kraft-ctl acl add" in caplog.text
         await handled(kafka, orders, "second", mailed)
@@ -102,7 +99,8 @@ async def test_a_deleted_right_stops_only_its_handler_and_a_deleted_user_is_name
         kafka.allow("shop", "all", group="billing")
         await kafka.async_wait_for(lambda: "second" in billed, PATIENCE_S)
 
-        as_root(kafka, "user delete shop --yes")
+        with ClusterHandle.of({"servers": kafka.celery_url("root")}, PATIENCE_S).client() as client:
+            users.delete(client, "shop")
         await logged(kafka, caplog, "kraft-ctl user list")
         assert "login of user shop" in caplog.text
 

@@ -80,6 +80,17 @@ def test_responses_are_sent_in_the_order_of_requests() -> None:
     assert numbers(client) == [4]
 
 
+def test_responses_pass_each_other_if_the_client_has_asked_for_that() -> None:
+    server = Server()
+    client = server.client()
+    client.connection.any_order = True
+    client.feed(b"".join(client.frame(PRODUCE, 1, b"") for _ in range(4)))
+    for index in (2, 0, 3, 1):
+        server.requests[index].reply(b"x")
+        assert numbers(client) == [index + 1]
+    assert not client.connection.slots and not client.connection.in_flight_bytes
+
+
 def test_responses_of_one_loop_turn_are_sent_with_one_write() -> None:
     server = Server()
     client = server.client()

@@ -8,7 +8,6 @@ import ssl
 from collections.abc import Mapping
 from typing import Self
 
-from chronik import __version__
 from chronik._base.address import join_address
 from chronik._clock import monotonic
 from chronik._kafka.client.connection.login import Access, Login
@@ -103,7 +102,7 @@ class Connection:
 
     def allow_any_order(self) -> None:
         """Ask the broker to send each response when it is ready. One before 0.6.0 still `keeps_order`."""
-        request = ApiVersionsRequest(client_software_name=CLIENT_ID, client_software_version=__version__, any_order=True)
+        request = ApiVersionsRequest(client_software_name=CLIENT_ID, client_software_version="unknown", any_order=True)
         self.keeps_order = not self.send(request, ApiVersionsResponse, 3).any_order
 
     def send(self, request: Message, response: type[Response], version: int) -> Response:
