@@ -61,8 +61,9 @@ async def test_topics_and_settings_come_back_and_the_group_cannot_be_deleted(kaf
         await kafka.async_wait_for(lambda: kafka.records("dlq.mail"), PATIENCE_S)
 
         kafka.configure_group("mail", {"errors.deadletterqueue.topic.name": "dlq.other"})
-        await logged(kafka, caplog, "kraft-ctl topic create dlq.other")
-        ctl(kafka, caplog.text.rpartition("kraft-ctl ")[2].splitlines()[0])
+        await logged(kafka, caplog, "Create dlq.other with the settings")
+        advised = caplog.text.rpartition("with the settings")[2].splitlines()[0]
+        ctl(kafka, "topic create dlq.other" + advised.replace(" ", " --config "))
         await orders.asend("bad")
         await kafka.async_wait_for(lambda: kafka.records("dlq.other"), PATIENCE_S)
 

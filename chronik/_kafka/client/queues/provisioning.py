@@ -104,8 +104,8 @@ class _GroupWatch:
             self._log.warning("Topic %s was deleted, and is created again for the dead letters of group %s", name, self._group)
             return
         self._missing = name
-        command = " --config ".join([f"kraft-ctl topic create {name}", *(f"{key}={value}" for key, value in DEAD_LETTERS.items())])
-        self._log.warning("Dead letters of group %s wait, because their topic does not exist. Run: %s", self._group, command)
+        settings = " ".join(f"{key}={value}" for key, value in DEAD_LETTERS.items())
+        self._log.warning("Dead letters of group %s wait for their topic. Create %s with the settings %s", self._group, name, settings)
 
     def _maybe_create(self, client: Client, name: str) -> bool:
         """It does not if an operator has named the topic, or a right is missing."""
