@@ -199,10 +199,18 @@ class Waiting(BaseModel):
     offset: int = -1
 
 
+class GroupProblem(BaseModel):
+    """A trouble of a share group that leaves the nodes healthy."""
+
+    code: str
+    reason: str
+    action: str
+
+
 class GroupSummary(BaseModel):
     """`status`: ok, warning, failing, paused, rewound, stalled or stopped. `lag`: unread records. `lag_ms`: age of the oldest one.
 
-    `open_letters`: dead letters of a share group that are neither resent nor discarded.
+    `open_letters`: dead letters of a share group that are neither resent nor discarded. `failing_topics`: those whose jobs only fail.
     """
 
     group: str
@@ -213,6 +221,8 @@ class GroupSummary(BaseModel):
     waiting: list[Waiting] = []
     open_letters: int = 0
     paused_topics: list[str] = []
+    failing_topics: list[str] = []
+    problems: list[GroupProblem] = []
 
 
 class Jobs(BaseModel):

@@ -1,6 +1,6 @@
 """AlterShareGroupOffsets (key 91), version 0: let an empty share group begin again at given offsets. Creates the group if it is missing.
 
-With a tagged field of Chronik, it cancels single jobs or makes them due instead, also while members work.
+With a tagged field of Chronik, it cancels single jobs, makes them due or closes dead letters instead, also while members work.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.shares import readable_topic
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.jobs import JobAction
+from chronik._kafka.jobs import JobAction, LetterAction
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponsePartition as PartitionResult
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponseTopic as TopicResult
 from chronik._kafka.security.acls import Operation
 from wal.entry import GroupId
+
+ACTIONS = (*JobAction, *LetterAction)
 
 
 async def handle(services: Services, request: Request, body: AlterShareGroupOffsetsRequest) -> AlterShareGroupOffsetsResponse:
@@ -54,13 +56,17 @@ async def handle(services: Services, request: Request, body: AlterShareGroupOffs
 
 async def _change_jobs(services: Services, request: Request, body: AlterShareGroupOffsetsRequest) -> AlterShareGroupOffsetsResponse:
     change, *others = body.job_changes
-    if others or body.topics or change.action not in list(JobAction):
-        raise KafkaError(ErrorCode.INVALID_REQUEST, f"A request for jobs has one action ({', '.join(JobAction)}), and sets no offsets.")
+    if others or body.topics or change.action not in ACTIONS:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"A request for jobs has one action ({', '.join(ACTIONS)}), and sets no offsets.")
     topic = readable_topic(services, request, change.topic_name)
     if topic.topic_id != change.topic_id:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, "The topic was deleted and created again; list its jobs again.")
     spans = [(one.first_offset, one.last_offset + 1) for one in change.offsets]
-    touched = await services.broker.shares.jobs.touch(body.group_id, topic, change.partition_index, JobAction(change.action), spans)
+    shares = services.broker.shares
+    if change.action in list(LetterAction):
+        touched = await shares.letters.close(body.group_id, topic, change.partition_index, LetterAction(change.action), spans)
+    else:
+        touched = await shares.jobs.touch(body.group_id, topic, change.partition_index, JobAction(change.action), spans)
     return AlterShareGroupOffsetsResponse(changed_jobs=touched.jobs, running_jobs=touched.running)
 
 

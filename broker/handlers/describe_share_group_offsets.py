@@ -59,8 +59,12 @@ async def _jobs(services: Services, request: Request, asked: AskedGroup) -> byte
         query = msgspec.msgpack.decode(asked.job_query, type=JobQuery)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"The query for jobs cannot be read: {error}") from None
+    shares = services.broker.shares
+    if query.letters and query.partition < 0:
+        return msgspec.msgpack.encode(shares.letters.find_topic(asked.group_id, query.topic))
     topic = readable_topic(services, request, query.topic)
-    return msgspec.msgpack.encode(await services.broker.shares.jobs.query(asked.group_id, topic, query))
+    requests = shares.letters if query.letters else shares.jobs
+    return msgspec.msgpack.encode(await requests.query(asked.group_id, topic, query))
 
 
 def _wanted(services: Services, rights: Rights | None, asked: AskedGroup, group: ShareGroup | None) -> list[tuple[str, list[int]]]:

@@ -9,6 +9,7 @@ from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Form
 from broker.settings.pause import PAUSE_FORM, RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
 from broker.settings.share_groups import TOPIC_GROUP
+from chronik._kafka.dead_letters import LETTER_HOLD
 
 MAX_MESSAGE_BYTES_LIMIT = 64 * 1024 * 1024
 """Size limit of a log entry. A record batch is never split."""
@@ -101,6 +102,13 @@ _DEFINITIONS = (
         acts=True,
     ),
     _topic("errors.deadletterqueue.group.enable", _T.BOOLEAN, "false", "Share groups may write dead letters to this topic.", acts=True),
+    _topic(
+        LETTER_HOLD,
+        _T.BOOLEAN,
+        None,
+        "Not in Kafka: retention spares open dead letters. By default it does, unless the topic has its own retention.ms or retention.bytes.",
+        acts=True,
+    ),
     _topic(
         "file.delete.delay.ms",
         _T.LONG,

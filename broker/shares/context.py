@@ -13,6 +13,8 @@ from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.partition.context import PartitionContext
 from broker.settings.groups import GroupSettings
 from broker.shares.large_reads import LargeReads
+from broker.shares.letter_book import book_holds, is_book
+from broker.shares.problems import GroupProblems
 from broker.shares.reasons import REASONS_BYTES, TRACEBACKS_BYTES, Reasons
 from broker.shares.settings import ShareSettings
 from wal.troubles import Trouble, Troubles
@@ -32,6 +34,9 @@ EXPIRED = Trouble(
 KEY_LIMIT = Trouble("queue_key_limit", "kraft-ctl group describe shows the key; see why its jobs are slow, or use finer keys", expires_ms=15_000)
 UNORDERED = Trouble("queue_keys_unreadable", "send smaller batches", expires_ms=600_000)
 UNREADABLE = Trouble("queue_time_unreadable", "write milliseconds since 1970, or ISO 8601 with a time zone", expires_ms=600_000)
+EMPTIED = Trouble("dead_letter_without_value", "raise max.message.bytes of the dead-letter topic", expires_ms=600_000)
+OF_APPLICATIONS = frozenset((EXPIRED, KEY_LIMIT, UNORDERED, UNREADABLE, EMPTIED))
+"""These are problems of a group, which is their subject."""
 
 
 class ShareContext:
@@ -51,6 +56,7 @@ class ShareContext:
         troubles: Troubles | None = None,
     ) -> None:
         self.troubles = troubles or Troubles()
+        self.problems = GroupProblems()
         self.node = node
         self.clock = node.clock
         self.wall_time_ms = node.wall_time_ms
@@ -78,6 +84,8 @@ class ShareContext:
         if group not in self._parsed:
             own = GroupSettings(image.group_configs.get(group), self.broker_settings)
             self._parsed[group] = ShareSettings.of(own, is_finalized(image, RELEASE_0_6))
+            if is_book(group):
+                self._parsed[group] = self._parsed[group]._replace(holds_retention=book_holds(group, image), stores_endings=True)
         return self._parsed[group]
 
     def note_refused_session(self, group: str) -> None:
@@ -90,8 +98,12 @@ class ShareContext:
         return group in self._refused_ms and self.clock.now_ms() - self._refused_ms[group] < BLOCKED.expires_ms
 
     def report(self, kind: Trouble, text: str, subject: str, *arguments: object, count: int = 1) -> None:
-        """Warn, and show it in health. `subject` is the first argument of `text`."""
-        self.troubles.report(kind, text % (subject, *arguments), subject, count)
+        """Warn, and show it in health or with its group. `subject` is the first argument of `text`."""
+        reason = text % (subject, *arguments)
+        self.troubles.report(kind, reason, subject, count)
+        if kind in OF_APPLICATIONS:
+            self.troubles.clear(kind, subject)  # the metric has counted it
+            self.problems.report(subject, kind, reason, self.clock.now_ms())
         self.warn(text, subject, *arguments)
 
     def warn(self, text: str, *arguments: object) -> None:

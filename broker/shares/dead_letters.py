@@ -16,22 +16,22 @@ from broker.metadata.operations.operations import NewTopic
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
+from broker.settings.share_groups import TAKES_LETTERS
 from broker.shares.calls import TIMEOUT_MS, Call, Peers, called_back
-from broker.shares.context import BLOCKED, ShareContext
+from broker.shares.context import BLOCKED, EMPTIED, ShareContext
 from broker.shares.freshness import Freshness
+from broker.shares.letter_book import takes_letters
 from broker.shares.letters import LETTERS_MAX, Letters, Origin
 from broker.shares.queue import Queue
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
-from wal.troubles import Trouble
 
-ENABLE = "errors.deadletterqueue.group.enable"
+ENABLE = TAKES_LETTERS
 PREFIX = "errors.deadletterqueue.topic.name.prefix"
 AUTO_CREATE = "errors.deadletterqueue.auto.create.topics.enable"
 RETRY_MS = 1_000
 READ_BYTES = 512 << 10
-EMPTIED = Trouble("dead_letter_without_value", "raise max.message.bytes of the dead-letter topic", expires_ms=600_000)
 
 
 class DeadLetters:
@@ -120,7 +120,7 @@ class DeadLetters:
             if created.error not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
                 raise KafkaError(created.error, f"topic {name} cannot be created: {created.message}")
         topic = context.image().topics.get(name)
-        if topic is None or topic.configs.get(ENABLE, "").strip().lower() != "true":
+        if topic is None or not takes_letters(topic):
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"topic {name} must exist and have the setting {ENABLE}=true")
         return topic
 

@@ -24,6 +24,7 @@ from broker.shares.table import QueueTable
 from broker.shares.unread import has_unread_jobs
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.jobs import ACTION_RECORDS_MAX, JobAction, JobAnswer, JobQuery, JobSpan, Touched, exception_of, headline_of
+from raft.api import Clock
 from wal.entry import GroupId
 
 READING_PAUSE_MS = 2
@@ -53,16 +54,13 @@ class JobRequests:
     # On the coordinator
 
     async def query(self, group: str, topic: TopicImage, query: JobQuery) -> JobAnswer:
-        if not 0 <= query.first < query.stop or query.spans_max < 0:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, "The offsets of a query for jobs must ascend, and no number may be negative.")
+        check_query(query)
         place = self._place(group, topic, query.partition)
         return await self._queries.ask(self._peers.leader_of(GroupId(place.partition_id)), (place, query))
 
     async def touch(self, group: str, topic: TopicImage, index: int, action: JobAction, spans: Spans) -> Touched:
         """Returns when the change is committed. It can be repeated."""
-        are_valid = spans and all(0 <= first < stop for first, stop in spans)
-        if not are_valid or sum(stop - first for first, stop in spans) > ACTION_RECORDS_MAX:
-            raise KafkaError(ErrorCode.INVALID_REQUEST, f"An action must name from 1 to {ACTION_RECORDS_MAX} offsets.")
+        check_spans(spans)
         place = self._place(group, topic, index)
         if place.has_unread_jobs:  # the coordinator must know each topic that has state of the group
             managed = self._coordinators.machine(group).managed
@@ -121,19 +119,30 @@ class JobRequests:
             if not place.has_unread_jobs:
                 return Touched()
             await called_back(partial(queues.reset, place.group, queues.partition.log_start_offset), context.wheel)
-        queue = await self._read_below(queues.queues.get(place.group), max(stop for _, stop in spans))
+        queue = await read_below(context.clock, queues.queues.get(place.group), max(stop for _, stop in spans))
         touched = queue.touch(action, spans)
         error = await called_back(partial(queues.write, place.group), context.wheel)
         if error:
             raise KafkaError(error)
         return touched
 
-    async def _read_below(self, queue: Queue | None, stop: int) -> Queue:
-        """Only a record that the ledger knows can change. The client's next attempt goes on where this one has ended."""
-        clock = self._context.clock
-        until_ms = clock.now_ms() + TIMEOUT_MS // 2
-        while queue is not None and queue.open and clock.now_ms() < until_ms:
-            if queue.admit_below(stop):
-                return queue
-            await sleep(clock, READING_PAUSE_MS)
-        raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "The leader is still reading the jobs before these; try again.")
+
+def check_query(query: JobQuery) -> None:
+    if not 0 <= query.first < query.stop or query.spans_max < 0:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "The offsets of a query for jobs must ascend, and no number may be negative.")
+
+
+def check_spans(spans: Spans) -> None:
+    are_valid = spans and all(0 <= first < stop for first, stop in spans)
+    if not are_valid or sum(stop - first for first, stop in spans) > ACTION_RECORDS_MAX:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"An action must name from 1 to {ACTION_RECORDS_MAX} offsets.")
+
+
+async def read_below(clock: Clock, queue: Queue | None, stop: int) -> Queue:
+    """Only a record that the ledger knows can change. The client's next attempt goes on where this one has ended."""
+    until_ms = clock.now_ms() + TIMEOUT_MS // 2
+    while queue is not None and queue.open and clock.now_ms() < until_ms:
+        if queue.admit_below(stop):
+            return queue
+        await sleep(clock, READING_PAUSE_MS)
+    raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "The leader is still reading the jobs before these; try again.")

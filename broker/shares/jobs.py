@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from broker.shares.problems import GroupProblem
 from chronik._kafka.errors import ErrorCode
 
 
@@ -63,3 +64,4 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     obstacle: str = ""
     long_running_offset: int = -1
     repeated: int = 0
+    problems: tuple[GroupProblem, ...] = ()

@@ -22,6 +22,7 @@ from broker.partition.runs import NEVER, Run
 from broker.partition.shares import Change, Progress
 from broker.shares.acknowledgements import EVENTS, Acknowledgement
 from broker.shares.attempts import Cause, Lock, Outcome, after_loss, after_verdict, new_lock
+from broker.shares.memos import Memos
 from broker.shares.settings import ShareSettings
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.jobs import exception_of, headline_of
@@ -43,17 +44,20 @@ class Ledger:
 
     `moves` grows with each sign of progress. `_ready`: heap of first offsets. `_changed`: for the next `take_change`; None for a finished run.
     `_ended`: for the next `take_ended`. `unlocks` grows with each lock that ends. `_hidden`: ready runs that one fetch passes over.
+    `repeated`: see `Position`.
     """
 
     def __init__(self, stored: Progress, counts: Counter[str]) -> None:
         """`counts`: records by what has happened to them, for metrics."""
         self.end_offset = stored.end_offset
         self.totals = copy(stored.totals)
+        self.memos = Memos(stored.memos)
         self.waiting = stored.runs.copy()
         self.runs: dict[int, Run] = {}
         self.locks: dict[str, list[Lock]] = {}
         self.locked_records = self.moves = 0
         self.unlocks = 0
+        self.repeated = 0
         self._ready: list[int] = []
         self._hidden: list[int] = []
         self._changed: dict[int, Run | None] = {}
@@ -90,11 +94,13 @@ class Ledger:
 
     def take_change(self, whole: bool, paged: bool) -> Change:
         changed, self._changed, totals = self._changed, {}, copy(self.totals)
+        memos = self.memos.take(whole)
         if whole and paged:
-            return Change(self.end_offset, list(self.runs.values()), [], totals, self.waiting.pack())
+            return Change(self.end_offset, list(self.runs.values()), [], totals, self.waiting.pack(), memos)
         if whole:
-            return Change(self.end_offset, [*self.waiting, *self.runs.values()], [], totals)
-        return Change(self.end_offset, [run for run in changed.values() if run], [first for first, run in changed.items() if not run], totals)
+            return Change(self.end_offset, [*self.waiting, *self.runs.values()], [], totals, [], memos)
+        finished = [first for first, run in changed.items() if not run]
+        return Change(self.end_offset, [run for run in changed.values() if run], finished, totals, [], memos)
 
     def ready(self) -> list[Run]:
         return [self.runs[first] for first in self._ready]
@@ -112,6 +118,7 @@ class Ledger:
     def admit(self, run: Run, parks: bool = False, stores_failures: bool = True) -> None:
         """Add new records. Offsets between `end_offset` and them have nothing to deliver. `parks`: no member asks for them yet."""
         if run.failure:
+            self.repeated += run.stop - run.first
             run = msgspec.structs.replace(run, failure=self._stored_form(run.failure) if stores_failures else "")
         if run.stop > self.end_offset:  # `trim` may have passed them
             self._place(run if run.first >= self.end_offset else run.part(self.end_offset, run.stop), parks)
@@ -394,8 +401,11 @@ class Ledger:
     # The order of keys
 
     def begin_order(self) -> None:
-        """Take back all ready runs."""
         self.keeps_order = True
+        self.park_ready()
+
+    def park_ready(self) -> None:
+        """Take back all ready runs."""
         for first in self._ready:
             self.waiting.put(self.runs.pop(first))
         self._ready = []

@@ -42,7 +42,8 @@ def _expander(context: ShareContext) -> Callable[[int, Buffer], Buffer]:
 class _Search:
     """A job for the thread that decompresses."""
 
-    def __init__(self, window: Window, context: ShareContext) -> None:
+    def __init__(self, window: Window, topic: str, context: ShareContext) -> None:
+        self._topic = topic
         self._window = window
         self._expand = _expander(context)
         self._wall_ms = context.wall_time_ms()
@@ -50,7 +51,7 @@ class _Search:
 
     def run(self) -> None:
         try:
-            self._window.search_runs(self._expand, self._wall_ms)
+            self._window.search_runs(self._expand, self._wall_ms, self._topic)
         except KafkaError:
             self.postponed = True
 
@@ -80,7 +81,8 @@ class Loader:
     `keeps_order`: the queue needs the keys of each batch, and comes back for the records that have waited for theirs.
     """
 
-    def __init__(self, partition: Partition, context: ShareContext, loaded: Callable[[], None]) -> None:
+    def __init__(self, partition: Partition, context: ShareContext, loaded: Callable[[], None], kind: type[Window] = Window) -> None:
+        self._kind = kind
         self._partition = partition
         self._context = context
         self._loaded = loaded
@@ -155,7 +157,7 @@ class Loader:
     def _read(self, offset: int, size: int, read_committed: bool, then: Callable[[Window], None]) -> None:
         def done(result: ReadResult) -> None:
             if result.size and not self._closed:
-                window = Window(offset, result)
+                window = self._kind(offset, result)
                 self._maybe_drop_overlapped(window)
                 then(window)
             elif result.error is SLOW:
@@ -205,7 +207,7 @@ class Loader:
         if window.firsts:  # with tiny batches, most of a large read would be dropped
             self._ahead_bytes = len(window.batches(0, len(window.firsts) - 1)) * BATCHES_MAX // len(window.firsts)
         if window.may_hold_back():
-            search = _Search(window, self._context)
+            search = _Search(window, self._partition.topic, self._context)
             self._count(len(window.data))
             self._context.node.run_on_thread(search, partial(self._searched, window, search))
         else:

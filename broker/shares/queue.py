@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import islice
 from typing import Protocol
@@ -18,6 +19,7 @@ from broker.shares.delivery import Acquired, Delivery, Demand
 from broker.shares.jobs import Jobs, Position
 from broker.shares.keys import KeyReader
 from broker.shares.ledger import RUNS_PER_STEP, Ledger
+from broker.shares.letter_book import LetterWindow, is_book
 from broker.shares.lines import Longest
 from broker.shares.loading import READ_COST, READS_MAX, Loader
 from broker.shares.order import KeyOrder
@@ -66,7 +68,7 @@ class Queue:
     def __init__(self, group: str, stored: Progress, owner: Owner) -> None:
         self.group = group
         self.partition = owner.partition
-        self.ledger = Ledger(stored, owner.context.counts)
+        self.ledger = Ledger(stored, Counter() if is_book(group) else owner.context.counts)
         self.open = False
         self.inherited = False
         self.letters_fail = False
@@ -75,7 +77,7 @@ class Queue:
         self._asked_ms = owner.context.clock.now_ms()
         self._owner = owner
         self._context = owner.context
-        self._loader = Loader(owner.partition, owner.context, owner.waiters.wake)
+        self._loader = Loader(owner.partition, owner.context, owner.waiters.wake, LetterWindow if is_book(group) else Window)
         self._blocked = False
         self._moves = Stillness()
         self._unlocks = Stillness()
@@ -153,6 +155,8 @@ class Queue:
             stalled=unmoved_ms > stalled_ms,
             obstacle=self._obstacle(),
             long_running_offset=ledger.first_locked() if only_renewed_ms > stalled_ms + self._call_timeout_ms else -1,
+            repeated=ledger.repeated,
+            problems=context.problems.of(self.group, now_ms),
         )
 
     def _obstacle(self) -> str:
@@ -317,13 +321,19 @@ class Queue:
         count = min(room, len(window.runs))
         parked_before = ledger.waiting.parked
         for _ in range(count):
-            ledger.admit(window.runs.popleft(), parks, settings.stores_endings)
+            for run in self._take_run(window):
+                ledger.admit(run, parks, settings.stores_endings)
         if not window.runs:
             ledger.end_offset = window.stop
         has_parked_few = ledger.waiting.parked > parked_before and ledger.change_count < RUNS_PER_STEP
         if self._count_unreadable(window) or parks or not (ledger.ready_count or has_parked_few):
             self._write()  # no acknowledgement will carry this progress
         return count + 1
+
+    def _take_run(self, window: Window) -> Iterable[Run]:
+        """Return the jobs in the window's next run. A ticket is stored by the same command as its job."""
+        run = window.runs.popleft()
+        return self.ledger.memos.jobs_in(run, window.copies, self.group) if window.copies else (run,)
 
     def _readable_end(self, settings: ShareSettings) -> int:
         return self.partition.last_stable_offset if settings.read_committed else self.partition.high_watermark
@@ -517,7 +527,10 @@ class Queue:
         """Count deleted records as lost. Returns whether there were any; more may follow."""
         partition, ledger = self.partition, self.ledger
         lost = ledger.trim(partition.log_start_offset)
-        if lost:
+        if lost and is_book(self.group):
+            self._context.warn("%s-%d: %d open dead letters were deleted", partition.topic, partition.index, lost)
+            self._write()
+        elif lost:
             self._context.counts["lost"] += lost
             text = "share group %r has lost unfinished records of %s-%d, %d so far: offsets below %d were deleted"
             facts = partition.topic, partition.index, ledger.totals.lost, partition.log_start_offset

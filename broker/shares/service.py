@@ -17,11 +17,21 @@ from broker.shares.dead_letters import DeadLetters
 from broker.shares.freshness import Freshness
 from broker.shares.job_requests import JobRequests
 from broker.shares.keeping import Keeper
+from broker.shares.letter_requests import LetterRequests
 from broker.shares.positions import Positions
 from broker.shares.sessions import Sessions
 from broker.shares.starting import Starter
 from broker.shares.table import QueueTable
 from wal.entry import GroupId
+
+
+class _Keeper(Keeper):
+    """Also keeps the letters of a partition that has no book yet."""
+
+    letters: LetterRequests
+
+    def allowed(self, partition: Partition, offset: int) -> int:
+        return min(offset, partition.log_start_offset) if self.letters.awaits_book(partition) else super().allowed(partition, offset)
 
 
 class ShareService:
@@ -41,8 +51,10 @@ class ShareService:
         self._coordinators = coordinators
         self._peers = peers
         freshness = Freshness(controller, tasks)
-        self.keeper = Keeper(context, freshness, coordinators, peers, tasks)
         self.table = QueueTable(context, partitions, DeadLetters(context, partitions, controller, peers, tasks, freshness).add)
+        self.letters = LetterRequests(context, self.table, coordinators, peers)
+        self.keeper = _Keeper(context, freshness, coordinators, peers, tasks)
+        self.keeper.letters = self.letters
         self.sessions = Sessions(context, self.table)
         self.starter = Starter(context, coordinators, peers, tasks, freshness)
         self.positions = Positions(self.table, find, peers)

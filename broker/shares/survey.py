@@ -23,9 +23,11 @@ class Survey:
     """The work on one query. `next_offset`: where the client has to go on.
 
     `readable_end`: the offset below which the group may get records. `now_ms` is the monotonic clock.
+    `label`: in a book of letters, that of the group.
     """
 
-    def __init__(self, ledger: Ledger, query: JobQuery, readable_end: int, now_ms: int, wall_ms: int) -> None:
+    def __init__(self, ledger: Ledger, query: JobQuery, readable_end: int, now_ms: int, wall_ms: int, label: str = "") -> None:
+        self._label = label
         self._ledger = ledger
         self._query = query
         self._readable_end = readable_end
@@ -59,7 +61,9 @@ class Survey:
 
     def _wants(self, state: JobState, failure: str) -> bool:
         query = self._query
-        return state in query.states and (query.exception is None or query.exception == exception_of(failure))
+        if state not in query.states or not failure.startswith(self._label):
+            return False
+        return query.exception is None or self._label + query.exception == exception_of(failure)
 
     def _covers(self, run: Run) -> bool:
         return self._query.first < run.stop and run.first < self.next_offset

@@ -8,6 +8,7 @@ from broker.io.steps import LOOK, Steps
 from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
 from broker.shares.ledger import RUNS_PER_STEP
+from broker.shares.letter_book import is_book
 from broker.shares.queue import Queue
 from broker.shares.queues import PartitionQueues
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -50,7 +51,7 @@ class QueueTable:
     def queues(self) -> Iterator[Queue]:
         for partition in self._partitions.values():
             if isinstance(partition.shares.writer, PartitionQueues):
-                yield from partition.shares.writer.queues.values()
+                yield from (queue for queue in partition.shares.writer.queues.values() if not is_book(queue.group))
 
     def sweep(self, now_ms: int) -> Steps[None]:
         """A job of `Housekeeping`. Also without consumers, a new leader writes dead letters and forgets deleted records."""

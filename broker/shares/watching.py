@@ -33,15 +33,17 @@ class Judgement(NamedTuple):
     records: int = 0
 
 
-def judge(position: Position, group: ShareGroup | None, topic: TopicImage) -> Judgement:
+def judge(position: Position, group: ShareGroup | None, topic: TopicImage, is_paused: bool = False) -> Judgement:
     """`group`: None before its first member."""
     if position.error:
         return Judgement(LagStatus.STALLED, Obstacle.NO_LEADER)
     jobs = position.jobs
     work = position.lag - (jobs.resting if jobs else 0)
+    waiting = work - (jobs.locked if jobs else 0)
+    if is_paused:
+        return Judgement(LagStatus.PAUSED, Obstacle.PAUSED, waiting) if waiting > 0 else Judgement(LagStatus.PAUSED)
     if work > 0 and not _has_readers(position, group, topic):
         return Judgement(LagStatus.STOPPED, _why_no_readers(group, topic), work)
-    waiting = work - (jobs.locked if jobs else 0)
     if waiting > 0 and position.obstacle:
         return Judgement(LagStatus.STALLED if position.stalled else LagStatus.WARNING, position.obstacle, waiting)
     if jobs and position.long_running_offset >= 0 and not position.stalled:

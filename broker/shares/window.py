@@ -1,6 +1,6 @@
 """A piece of a partition's log that is read once and then handed out to the members of a share group.
 
-Costs one step per batch. Records are parsed only in batches that contain the name of the hold-back header.
+Costs one step per batch. Records are parsed only in batches that contain the name of the hold-back header or of a ticket's.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from collections.abc import Callable
 from broker.partition.api import ReadResult
 from broker.partition.runs import Run
 from broker.shares.cutting import OpenBatch
-from chronik._kafka.holds import HOLD_HEADER, held_until_ms
+from chronik._kafka.dead_letters import TICKET_HEADER, Copy, copy_of
+from chronik._kafka.holds import held_until_ms
 from chronik._kafka.jobs import FAILURE_HEADER, headline_of
 from chronik._kafka.records.batch import CODEC_MASK, CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import rebuilt
@@ -24,7 +25,9 @@ BATCHES_MAX = 2_000
 SEARCHED_BYTES_MAX = 16 << 20
 """A window ends early when it has this many batches, or after this many decompressed bytes."""
 OPENED_BYTES_MAX = 2 << 20
-_NAME = HOLD_HEADER.encode()
+_NAME = b"chronik.deliver."
+"""Part of both `HOLD_HEADER` and `TICKET_HEADER`, so that one search finds either."""
+_TICKET_NAME = TICKET_HEADER.encode()
 
 
 class Window:
@@ -32,6 +35,7 @@ class Window:
 
     `runs`: their records that the ledger does not know yet. `unreadable`: offset and reason of the times among them that were ignored.
     `opened`: batches by their number, None if one cannot be read. `_breaks`: numbers of those with unused offsets inside or before them.
+    `copies`: the records of `runs` that repeat a dead letter.
     """
 
     def __init__(self, start: int, result: ReadResult) -> None:
@@ -41,6 +45,7 @@ class Window:
         self.stops: list[int] = []
         self.runs: deque[Run] = deque()
         self.unreadable: deque[tuple[int, str]] = deque()
+        self.copies: deque[Copy] = deque()
         self.opened: dict[int, OpenBatch | None] = {}
         self.size_bytes = len(self.data)
         self._breaks: list[int] = []
@@ -127,7 +132,7 @@ class Window:
             stop = batch_stop
         self._add(first, stop, 0)
 
-    def search_runs(self, expand: Callable[[int, Buffer], Buffer], wall_ms: int) -> None:
+    def search_runs(self, expand: Callable[[int, Buffer], Buffer], wall_ms: int, topic: str = "") -> None:
         """Fill `runs`, with the times of records that are held back. `expand(codec, records)` decompresses. Not for the loop thread."""
         searched = 0
         for place, (first, stop) in enumerate(zip(self.firsts, self.stops, strict=True)):
@@ -135,11 +140,10 @@ class Window:
             try:
                 plain = bytes(expand(HEADER.unpack_from(batch)[5] & CODEC_MASK, batch[HEADER_BYTES:]))
                 searched += len(plain)
-                if _NAME in plain:
-                    self._add_held(rebuilt(batch, 0, plain, 0), first, stop, wall_ms)
+                self._search_batch(batch, plain, range(first, stop), wall_ms, topic)
             except (CompressionError, RecordError):
                 self.unreadable.append((first, "the batch is damaged or too large"))  # delivered as it is, so that consumers can reject it
-            self._add(first, stop, 0)
+                self._add(first, stop, 0)
             if searched > SEARCHED_BYTES_MAX:
                 self.cut(stop)
                 return
@@ -149,6 +153,17 @@ class Window:
         self.stop = stop
         place = self.place_of(stop)
         del self.firsts[place:], self.stops[place:]
+
+    def _search_batch(self, batch: Buffer, plain: bytes, offsets: range, wall_ms: int, topic: str) -> None:
+        """`plain`: its records without compression."""
+        if _NAME in plain:
+            opened = rebuilt(batch, 0, plain, 0)
+            self._add_held(opened, offsets.start, offsets.stop, wall_ms)
+            if _TICKET_NAME in plain:
+                base_timestamp = HEADER.unpack_from(batch)[7]
+                found = (copy_of(one, topic, base_timestamp) for one in read_batch(opened) if one.offset >= self.start and one.offset in offsets)
+                self.copies.extend(filter(None, found))
+        self._add(offsets.start, offsets.stop, 0)
 
     def _add_held(self, batch: Buffer, first: int, stop: int, wall_ms: int) -> None:
         for record in read_batch(batch):

@@ -35,9 +35,11 @@ PARTITIONS = {
 }
 JOBS = {
     name: name.replace("_", " ").upper()
-    for name in ("topic", "partition", "due", "behind_key", "delayed", "locked", "dying", "dead", "lost", "unreadable_times")
+    for name in ("topic", "partition", "due", "behind_key", "delayed", "retrying", "locked", "dying", "dead", "lost", "unreadable_times")
 }
 QUEUE_STATUS = {
+    "failing": "has jobs that need attention",
+    "paused": "gets no jobs from its paused topics",
     "warning": "has work that it cannot hand out",
     "stalled": "has members and work, but finishes nothing",
     "stopped": "has work, but no members for it",
@@ -86,21 +88,38 @@ def describe(session: Session, name: Name) -> Answer:
         text.append(f"Status: {row['status'].upper()}: it {reasons[row['status']]}")
     if row["type"] == "share":
         row["waiting"] = watched.get("waiting", []) if watched is not None else None
+        row |= {field: (watched or {}).get(field) for field in ("open_letters", "paused_topics", "failing_topics", "problems")}
         text += waiting_lines(watched or {})
     if row["partitions"]:
         columns = {field: heading for field, heading in PARTITIONS.items() if watched is not None or field not in ("behind", "status")}
         text += ["", *table([{**one, "behind": duration(one["lag_ms"])} for one in row["partitions"]], columns)]
     if row["type"] == "share" and row["partitions"]:
-        text += ["", *_job_lines(session, row["partitions"])]
+        text += ["", *_job_lines(session, row["partitions"]), *_exception_lines(session, name, row)]
     if row["type"] == "streams" and row["members"]:
         tasks = [{**one, "active": " ".join(one["active_tasks"]), "standby": " ".join(one["standby_tasks"])} for one in row["members"]]
         text += ["", *table(tasks, TASKS)]
     return Answer(row, text)
 
 
+def _exception_lines(session: Session, name: str, row: dict[str, Any]) -> list[str]:
+    """Also adds `exceptions` to the row: None if they are unknown."""
+    from chronik._kafka.client.errors import ClientError
+    from chronik._kafka.client.queues.letters import has_states
+    from cli.ctl import failures
+
+    row["exceptions"] = None
+    with session.kafka() as client:
+        try:
+            if has_states(client, name):
+                row["exceptions"] = failures.commonest(client, name)
+        except ClientError as error:
+            return ["", f"The exceptions of its jobs are unknown: {error}"]
+    return ["", *table(row["exceptions"], failures.COLUMNS)] if row["exceptions"] else []
+
+
 def _job_lines(session: Session, partitions: list[dict[str, Any]]) -> list[str]:
     """Also adds `hot_key` to the partitions with the longest lines."""
-    jobs = [one | one["jobs"] for one in partitions if one["jobs"]]
+    jobs = [{"retrying": None} | one | one["jobs"] for one in partitions if one["jobs"]]
     if not jobs:
         return ["The states of its jobs are unknown: they need the admin API, and take a few seconds."]
     hot = hottest(partitions)
@@ -203,19 +222,23 @@ def _new_offsets(client: Client, current: dict[TopicPartition, int | None], way:
 def resend(
     session: Session, name: Name, dry_run: Annotated[bool, typer.Option("--dry-run", help="Count the letters, and send nothing.")] = False
 ) -> Answer:
-    """Send the dead letters of a share group back to their topics.
+    """Send the open dead letters of a share group back to their topics.
 
-    They become new records, for every reader of those topics. The group NAME.resent remembers which letters were sent.
+    Each runs once, and in no other share group. After an interruption, run the command again.
     """
     from chronik._kafka.client.administration import topics
-    from chronik._kafka.client.queues import resending
+    from chronik._kafka.client.queues import letters, resending
+    from chronik._kafka.client.queues.jobs import Selection
 
     setting = "errors.deadletterqueue.topic.name"
     with session.kafka() as client:
         topic = next((row["value"] for row in topics.settings(client, "group", name) if row["name"] == setting), None)
         if not topic:
             raise CommandError(Exit.NOT_FOUND, f"group {name} has no dead-letter topic; check its name, and its setting {setting}")
-        done = resending.resend(client, name, topic, dry_run)
+        if letters.has_states(client, name):
+            done = letters.resend(client, name, letters.LetterList(client, name, Selection(topic=topic)).targets(), dry_run=dry_run)
+        else:
+            done = resending.resend(client, name, topic, dry_run)
     text = [f"{'dry run: would send' if dry_run else 'sent'} {counted(done.count, 'dead letter')} back from {topic}"]
     if done.missing:
         text.append(f"left out {counted(len(done.missing), 'letter')}: the record is deleted, or the group no longer reads its topic")

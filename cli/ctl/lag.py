@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from typing import Annotated, Any
 from urllib.parse import quote
@@ -15,6 +16,8 @@ from cli.ctl.times import duration
 
 GROUPS = {"group": "GROUP", "status": "STATUS", "lag": "LAG", "age": "BEHIND", "state": "STATE"}
 REASONS = {
+    "failing": "has jobs that need attention; see below",
+    "paused": "is paused; see below",
     "warning": "reads, but newer records arrive faster",
     "rewound": "has gone back to older records",
     "stalled": "commits, but does not get further",
@@ -47,11 +50,12 @@ def add_to(app: typer.Typer) -> None:
 
 def lag(
     session: Session,
-    problems: Annotated[bool, typer.Option("--problems", help="Only groups that do not keep up. Exit code 1 if there are any.")] = False,
+    problems: Annotated[bool, typer.Option("--problems", help="Only groups that are not ok. Exit code 1 if there are any.")] = False,
 ) -> Answer:
     """Show how far consumer groups are behind.
 
     The worst come first. STATUS: ok, warning (newer records arrive faster), rewound, stalled (commits the same offset), stopped (commits nothing).
+    A queue can also be paused, or failing: it has open dead letters, or its jobs only fail.
     """
     admin = session.admin()
     found = admin.get("/admin/groups")
@@ -71,11 +75,13 @@ def lag(
 
 
 def _meaning(group: Mapping[str, Any]) -> str | None:
-    return "has jobs that wait; see below" if group.get("waiting") else REASONS.get(group["status"])
+    if group.get("waiting") and group["status"] != "paused":
+        return "has jobs that wait; see below"
+    return REASONS.get("failing" if group["status"] == "warning" and _failure_lines(group) else group["status"])
 
 
 def waiting_lines(group: Mapping[str, Any]) -> list[str]:
-    """What keeps the jobs of a share group waiting. Nodes before 0.5.0 do not tell."""
+    """What keeps the jobs of a share group waiting, or from succeeding. Nodes before 0.5.0 do not tell."""
     lines = []
     for one in group.get("waiting", ()):
         jobs = counted(one["records"], "job") if one["records"] else "jobs"
@@ -84,7 +90,17 @@ def waiting_lines(group: Mapping[str, Any]) -> list[str]:
             state = f"running in {one['topic']}, the oldest at offset {one['offset']} of partition {one['partition']}"
         advice = QUEUE_REASONS.get(one["reason"], "see docs/operations/queues.md")
         lines.append(f"{jobs} {state} ({one['reason']}): {as_typed(advice)}")
-    return lines
+    named = {one["topic"] for one in group.get("waiting", ()) if one["reason"] == "paused"}
+    lines += [f"topic {topic}: {as_typed(QUEUE_REASONS['paused'])}" for topic in group.get("paused_topics", ()) if topic not in named]
+    return lines + _failure_lines(group)
+
+
+def _failure_lines(group: Mapping[str, Any]) -> list[str]:
+    jobs = f"{as_typed('kraft-ctl jobs')} {shlex.quote(group.get('group', ''))}"
+    lines = [f"the jobs of {topic} only fail; see {jobs} --retrying" for topic in group.get("failing_topics", ())]
+    if group.get("open_letters"):
+        lines.append(f"{counted(group['open_letters'], 'open dead letter')} to resend or discard; see {jobs} --dead")
+    return lines + [f"{one['reason']} ({one['code']}): {as_typed(one['action'])}" for one in group.get("problems", ())]
 
 
 def of_group(session: Session, name: str, cluster_id: str | None) -> Mapping[str, Any] | None:

@@ -91,7 +91,8 @@ def _draw(lines: Sequence[str]) -> None:
 def _frame(admin: Admin, before: Mapping[int, Look], now: Mapping[int, Look]) -> Answer:
     health, members = admin.ask("/health").data, admin.get("/admin/cluster/members")
     nodes = [_node(member, before.get(member["node_id"]), now.get(member["node_id"])) for member in members]
-    groups = sorted((one for one in admin.get("/admin/groups") if one["lag"]), key=lambda one: (one["status"] == "ok", -one["lag_ms"]))
+    notable = (one for one in admin.get("/admin/groups") if one["lag"] or one["status"] != "ok")
+    groups = sorted(notable, key=lambda one: (one["status"] == "ok", -one["lag_ms"]))
     silent = {node: look.error for node, look in now.items() if look.error}
     head = f"{time.strftime('%H:%M:%S')}  {health['status'].upper()}  {len(now) - len(silent)}/{len(members)} nodes"
     text = [head, *problem_lines(health)[:PROBLEMS_SHOWN]]

@@ -139,6 +139,27 @@ groups:
         annotations:
           summary: "Records arrive faster than consumer group {{ $labels.group }} reads them"
           runbook: docs/operations/consumer-lag.md
+      - alert: ChronikOpenDeadLetters
+        expr: max by (group) (chronik_share_open_letters) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} has {{ $value }} dead letters that are neither resent nor discarded"
+          runbook: docs/operations/queues.md
+      - alert: ChronikJobsFailing
+        expr: max by (group) (chronik_consumer_status) == -1 unless max by (group) (chronik_share_open_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The jobs of group {{ $labels.group }} keep failing; kraft-ctl group describe says why"
+          runbook: docs/operations/queues.md
+      - alert: ChronikGroupStillPaused
+        expr: max by (group) (chronik_consumer_status) == -2
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} has been paused for a day"
+          runbook: docs/operations/queues.md
 
   - name: chronik-disk
     rules:

@@ -37,6 +37,7 @@ EFFECTS = {
     "queues": """
         confirmed redelivered dead_letters ending_postponed ending_interrupted
     """,
+    "letters": "resend discard copied_again",
     "operators": "cancel cancel_running run_now paused",
     "order": """
         successors redelivered dead_letters ending_postponed ending_interrupted

@@ -21,7 +21,7 @@ from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
 from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
 from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
-from tests.simulation.queues.mutants import OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS
+from tests.simulation.queues.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS
 from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
 from tests.simulation.remote.restore_mutants import REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
@@ -37,6 +37,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "cluster": NODE_MUTANTS,
     "queues": QUEUE_MUTANTS,
     "order": ORDER_MUTANTS,
+    "letters": LETTER_MUTANTS,
     "operators": OPERATOR_MUTANTS,
     "mirrors": MIRROR_MUTANTS,
     "tiering": TIERING_MUTANTS,

@@ -20,6 +20,7 @@ from tests.simulation.coordinating import Coordinating
 from tests.simulation.garbage import rare_collections
 from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.queues.cluster import QueueCluster
+from tests.simulation.queues.letters import LetterCluster
 from tests.simulation.queues.operators import OperatedCluster
 from tests.simulation.queues.order import OrderedCluster
 from tests.simulation.remote.backup import Backup
@@ -53,6 +54,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "cluster": WholeCluster,
     "queues": QueueCluster,
     "order": OrderedCluster,
+    "letters": LetterCluster,
     "operators": OperatedCluster,
     "mirrors": Mirroring,
     "tiering": Tiering,

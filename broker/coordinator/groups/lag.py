@@ -20,12 +20,12 @@ class LagStatus(IntEnum):
     """The larger, the worse. A group has the worst status of its partitions."""
 
     OK = 0
-    WARNING = 1
-    """It commits newer offsets, but its lag never shrinks."""
-    FAILING = 2
-    """A share group has open dead letters, or jobs that only fail."""
-    PAUSED = 3
+    FAILING = 1
+    """A share group has open dead letters, jobs that only fail, or another problem of its application."""
+    PAUSED = 2
     """An operator has paused a share group."""
+    WARNING = 3
+    """It commits newer offsets, but its lag never shrinks."""
     REWOUND = 4
     """It has committed an older offset than before, and has not caught up since."""
     STALLED = 5
@@ -35,8 +35,8 @@ class LagStatus(IntEnum):
 
     @property
     def metric(self) -> int:
-        """The value of `chronik_consumer_status`, on which alerts rely. Failing and paused groups have that of a warning."""
-        return {LagStatus.OK: 0, LagStatus.REWOUND: 2, LagStatus.STALLED: 3, LagStatus.STOPPED: 4}.get(self, 1)
+        """The value of `chronik_consumer_status`. Failing and paused are negative, because alerts take 3 and more for a standstill."""
+        return -self if self <= LagStatus.PAUSED else self - LagStatus.PAUSED
 
 
 class Commit(NamedTuple):

@@ -13,13 +13,14 @@ import msgspec
 from broker import settings
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, check_finalized
+from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, check_finalized
 from broker.metadata.planning.assignment import BrokerLoad, check_replication_factor, place
 from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRenamed, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
 from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
 from broker.settings.share_groups import TOPIC_GROUP
+from chronik._kafka.dead_letters import LETTER_HOLD
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.acls import Acl
 from wal.entry import GroupId
@@ -173,6 +174,8 @@ class Draft:
             check_finalized(self.image, RELEASE_0_3, "Schema validation", ErrorCode.INVALID_CONFIG)
         if RETENTION_PAUSE in configs:
             check_finalized(self.image, RELEASE_0_4, f"The setting {RETENTION_PAUSE}", ErrorCode.INVALID_CONFIG)
+        if LETTER_HOLD in configs:
+            check_finalized(self.image, RELEASE_0_6, f"The setting {LETTER_HOLD}", ErrorCode.INVALID_CONFIG)
         if TOPIC_GROUP in configs:
             check_finalized(self.image, RELEASE_0_5, f"The setting {TOPIC_GROUP}", ErrorCode.INVALID_CONFIG)
 

@@ -133,6 +133,6 @@ class GatewayHost:
         for one in groups.values():
             partitions = tuple(part for part in one.partitions if part.topic == topic) if topic else ()
             if partitions or not topic:
-                found.append(msgspec.structs.replace(one, partitions=partitions))
+                found.append(msgspec.structs.replace(one, partitions=partitions, history=()))
             yield LOOK
         return found

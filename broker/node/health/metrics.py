@@ -180,7 +180,7 @@ def _consumers(watch: ConsumerLag) -> Iterator[Family]:
             seconds.append(Sample(labels, max(one.lag_ms or 0 for one in lags) / 1000))
     yield Family("chronik_consumer_lag_records", GAUGE, "Records that a group has not read yet.", tuple(records))
     yield Family("chronik_consumer_lag_seconds", GAUGE, "Age of the oldest record that a group has not read yet.", tuple(seconds))
-    help_text = "Whether a group keeps up: 0 ok, 1 warning, 2 rewound, 3 stalled, 4 stopped."
+    help_text = "Whether a group keeps up: 0 ok, 1 warning, 2 rewound, 3 stalled, 4 stopped, -1 failing, -2 paused."
     yield Family("chronik_consumer_status", GAUGE, help_text, tuple(status))
     yield from waiting_metrics(watch.groups.values())
     yield _by_type_and_state("chronik_groups", "Groups that this node coordinates.", watch.group_counts)

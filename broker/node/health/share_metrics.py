@@ -51,11 +51,19 @@ def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:
     """Of the groups that this node coordinates. They include topics that no member has read."""
     due: Counter[tuple[str, str]] = Counter()
     blocked: list[Sample] = []
+    letters: list[Sample] = []
+    retrying: Counter[tuple[str, str]] = Counter()
     for group in groups:
+        if group.history:  # only share groups have one
+            letters.append(Sample({"group": group.group}, group.open_letters))
         blocked += [Sample({"group": group.group, "topic": one.topic, "reason": one.reason}, one.records) for one in group.waiting]
         for partition in group.partitions:
             if partition.jobs is not None:
                 due[group.group, partition.topic] += partition.jobs.due + partition.jobs.locked
+                retrying[group.group, partition.topic] += partition.jobs.retrying
     samples = tuple(Sample({"group": group, "topic": topic}, count) for (group, topic), count in due.items())
     yield Family("chronik_share_backlog_records", GAUGE, "Jobs that are due or with a member, also in topics that nobody has read.", samples)
     yield Family("chronik_share_blocked_records", GAUGE, "Jobs that wait because nobody reads them, or because a limit is reached.", tuple(blocked))
+    samples = tuple(Sample({"group": group, "topic": topic}, count) for (group, topic), count in retrying.items())
+    yield Family("chronik_share_retrying_records", GAUGE, "Jobs that have failed, and wait for their next attempt.", samples)
+    yield Family("chronik_share_open_letters", GAUGE, "Dead letters that are neither resent nor discarded.", tuple(letters))

@@ -20,14 +20,18 @@ from broker.io.links import Links
 from broker.io.steps import LOOK, Steps, await_steps
 from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.metadata.operations.controller import sleep
 from broker.replicas.ends import End, PartitionEnds
-from broker.shares.jobs import Jobs
-from broker.shares.positions import Positions
+from broker.shares.jobs import Jobs, Position
+from broker.shares.letter_book import takes_letters
+from broker.shares.problems import GroupProblem
 from broker.shares.service import ShareService
-from broker.shares.trend import Point
+from broker.shares.trend import Point, Trend
 from broker.shares.unread import topics_by_named_group, topics_of, with_unread
 from broker.shares.watching import judge
+from chronik._kafka.dead_letters import PROGRESS_SUFFIX
+from chronik._kafka.errors import KafkaError
 from chronik._kafka.sharing import Obstacle
 from raft.api import Clock
 from wal.entry import GroupId
@@ -71,7 +75,7 @@ class Waiting(msgspec.Struct, frozen=True):
 class GroupLag(msgspec.Struct, frozen=True):
     """`state`: that of the group's members, as in Kafka. `lag`: sum, `lag_ms`: maximum, `status`: the worst of all partitions.
 
-    A share group with `open_letters` is at least failing. Only the answer about one group has its `history`.
+    A share group with `open_letters`, `failing_topics` or `problems` is not ok. Only the answer about one group has its `history`.
     """
 
     group: str
@@ -83,6 +87,8 @@ class GroupLag(msgspec.Struct, frozen=True):
     waiting: tuple[Waiting, ...] = ()
     open_letters: int = 0
     paused_topics: tuple[str, ...] = ()
+    failing_topics: tuple[str, ...] = ()
+    problems: tuple[GroupProblem, ...] = ()
     history: tuple[Point, ...] = ()
 
 
@@ -121,6 +127,7 @@ class ConsumerLag:
         self._wall_time_ms = wall_time_ms
         self._histories: dict[_Key, History] = {}
         self._times: dict[_Key, tuple[int, int]] = {}  # committed offset, timestamp of the record there
+        self._trends: dict[str, Trend] = {}
         self._next_ms = 0
         self._refreshing = OneAtATime(tasks.spawn)
         self.groups: Mapping[str, GroupLag] = {}
@@ -168,20 +175,23 @@ class ConsumerLag:
             if shares.reports(name, topics[0]) and not any(name in machine.state.entries for machine in machines):
                 groups[name] = None
         groups |= {one.group_id: one for machine in machines for one in machine.managed.groups.values() if isinstance(one, ShareGroup)}
-        return {name: await self._share_group(shares.positions, name, group, topics_of(group, named.get(name, ()))) for name, group in groups.items()}
+        self._trends = {name: self._trends.get(name) or Trend() for name in groups}
+        return {name: await self._share_group(shares, name, group, topics_of(group, named.get(name, ()))) for name, group in groups.items()}
 
-    async def _share_group(self, leaders: Positions, name: str, group: ShareGroup | None, topics: Sequence[TopicImage]) -> GroupLag:
+    async def _share_group(self, shares: ShareService, name: str, group: ShareGroup | None, topics: Sequence[TopicImage]) -> GroupLag:
         """Its lag is the number of unfinished records. Status and age leave out those that are delayed on purpose."""
         places = {one.group_id: (topic, one.partition) for topic in topics for one in topic.partitions}
-        positions = {one: with_unread(position, name, group, *places[one]) for one, position in (await leaders.read(name, places)).items()}
+        found = await shares.positions.read(name, places)
+        positions = {one: with_unread(position, name, group, *places[one]) for one, position in found.items()}
         due = {one: (places[one][0].name, places[one][1], position.due_offset) for one, position in positions.items() if position.due_offset >= 0}
         ages_ms = dict(zip(due, await self.ages_ms(list(due.values())), strict=True))
+        paused = tuple(sorted(topic.name for topic in topics if shares.context.settings(name).pauses(topic.name)))
         partitions, worst = [], LagStatus.OK
         waiting: Counter[tuple[str, str]] = Counter()
         oldest: dict[tuple[str, str], tuple[int, int]] = {}
         for partition_id, position in positions.items():
             topic, index = places[partition_id]
-            status, reason, records = judge(position, group, topic)
+            status, reason, records = judge(position, group, topic, topic.name in paused)
             worst = max(worst, status)
             if reason:
                 waiting[topic.name, str(reason)] += records
@@ -194,7 +204,29 @@ class ConsumerLag:
                 partitions.append(PartitionLag(topic.name, index, *offsets, age_ms, status.name.lower(), position.jobs))
         summary = _summary(name, "Empty" if group is None else group.state_name(), worst, partitions)
         reasons = tuple(Waiting(*key, records, *oldest.get(key, (-1, -1))) for key, records in sorted(waiting.items()))
-        return msgspec.structs.replace(summary, waiting=reasons)
+        summary = await self._with_letters(shares, msgspec.structs.replace(summary, waiting=reasons, paused_topics=paused))
+        return self._with_failures(summary, {(topic.name, index): positions[one] for one, (topic, index) in places.items()})
+
+    async def _with_letters(self, shares: ShareService, lag: GroupLag) -> GroupLag:
+        """While they cannot be counted, the last count stands, and the group is not ok."""
+        try:
+            return msgspec.structs.replace(lag, open_letters=await shares.letters.count(lag.group))
+        except KafkaError as error:
+            problem = GroupProblem("letters_unknown", f"its dead letters cannot be counted: {error}", "if this lasts, see kraft-ctl health")
+            return msgspec.structs.replace(lag, open_letters=self.groups.get(lag.group, lag).open_letters, problems=(problem,))
+
+    def _with_failures(self, lag: GroupLag, positions: Mapping[tuple[str, int], Position]) -> GroupLag:
+        now_ms = self._clock.now_ms()
+        trend = self._trends.get(lag.group) or Trend()
+        trend.observe(positions, now_ms, self._wall_time_ms())
+        failing = tuple(sorted({topic for topic, _ in positions if trend.is_failing(topic, now_ms)}))
+        by_code = {one.code: one for position in positions.values() for one in position.problems}
+        lag = msgspec.structs.replace(lag, failing_topics=failing, problems=(*lag.problems, *by_code.values()), history=trend.points())
+        if not (lag.open_letters or failing or lag.problems):
+            return lag
+        status = "failing" if is_finalized(self._image(), RELEASE_0_6) else "warning"  # the console of 0.5.0 knows no further status
+        partitions = (msgspec.structs.replace(one, status=status) if one.status == "ok" and one.topic in failing else one for one in lag.partitions)
+        return msgspec.structs.replace(lag, status=status if lag.status == "ok" else lag.status, partitions=tuple(partitions))
 
     def _judge_all(self, watched: list[_Watched], states: dict[str, str], found: Mapping[tuple[GroupId, int], End]) -> Steps[dict[str, GroupLag]]:
         ends = {group: end.high_watermark for (group, _), end in found.items()}
@@ -239,18 +271,24 @@ class ConsumerLag:
                 topics = self._image().topics
                 for name, number, value in entry.all_offsets():
                     topic = topics.get(name)
+                    if self._is_bookkeeping(group, name) and is_finalized(self._image(), RELEASE_0_6):
+                        continue  # nothing commits there any more
                     if topic is not None and 0 <= number < len(topic.partitions) and value.topic_id in (b"", topic.topic_id):
                         watched.append(_Watched(group, name, number, topic.partitions[number].group_id, value))
                 yield LOOK * (len(watched) - before)
         self.group_counts, self.member_counts = group_counts, member_counts
         return watched[:OFFSETS_MAX], states
 
+    def _is_bookkeeping(self, group: str, topic: str) -> bool:
+        """Whether the offset only says how far dead letters were resent."""
+        return group.endswith(PROGRESS_SUFFIX) and takes_letters(self._image().topics.get(topic))
+
     def _judge(self, one: _Watched, history: History, end_offset: int, time_ms: int) -> tuple[LagStatus, PartitionLag]:
         now_ms, wall_ms, value = self._clock.now_ms(), self._wall_time_ms(), one.value
         lag = max(0, end_offset - value.offset)
         committed_ms = now_ms - max(0, wall_ms - value.commit_timestamp_ms)
         history.observe(value.record_offset, Commit(committed_ms, value.offset, lag), now_ms)
-        status = history.status(now_ms)
+        status = LagStatus.OK if self._is_bookkeeping(one.group, one.topic) else history.status(now_ms)
         lag_ms = 0 if not lag else max(0, wall_ms - time_ms) if time_ms >= 0 else None
         return status, PartitionLag(one.topic, one.partition, value.offset, end_offset, lag, lag_ms, status.name.lower())
 

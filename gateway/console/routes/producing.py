@@ -12,7 +12,9 @@ from chronik._formats import exact_json
 from chronik._formats.json_records import from_json
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.dead_letters import origin_of, resent
+from chronik._kafka.client.queues import letters
+from chronik._kafka.client.queues.jobs import Place, Selection
+from chronik._kafka.dead_letters import Origin, has_content, origin_of, resent
 from chronik._kafka.records.reader import Record
 from gateway.console.display import PARTS, Display, Typed, schema_header
 from gateway.console.reading import read_one
@@ -77,9 +79,20 @@ def resend(visit: Changing, body: Stored) -> Response:
     origin = origin_of(record)
     if origin is None:
         return _write(visit.client, body.topic, body.partition, record)
-    if record.key is None and record.value is None:  # the group does not copy the contents of records
-        record = read_one(visit.client, origin.topic, origin.partition, origin.offset)
-    return _write(visit.client, origin.topic, origin.partition, resent(record, origin.group))
+    return _resend_letter(visit.client, body, record, origin)
+
+
+def _resend_letter(client: Client, place: Stored, letter: Record, origin: Origin) -> Response:
+    if not letters.has_states(client, origin.group):
+        job = letter if has_content(letter) else read_one(client, origin.topic, origin.partition, origin.offset)
+        return _write(client, origin.topic, origin.partition, resent(job, origin.group))
+    targets = letters.LetterList(client, origin.group, Selection(topic=place.topic, partition=place.partition, offset=place.offset)).targets()
+    done = letters.resend(client, origin.group, targets)
+    if done.missing:
+        raise ValueError("the job of this letter is deleted, or its group no longer reads its topic; discard the letter")
+    if done.last_place is None:
+        raise ValueError("this letter is not open: it was already resent or discarded")
+    return answer(Place(*done.last_place)._asdict())
 
 
 def _write(client: Client, topic: str, partition: int | None, record: Record) -> Response:

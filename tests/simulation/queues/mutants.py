@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 from broker.partition.runs import Run
 from broker.partition.shares import Change
 from broker.shares.ledger import Ledger
 from broker.shares.lines import Lines
+from broker.shares.memos import Memos
 from broker.shares.order import KeyOrder
 from broker.shares.queues import PartitionQueues
 from broker.shares.settings import ShareSettings
@@ -114,4 +117,35 @@ OPERATOR_MUTANTS = {
     "operators: the next job is cancelled, too": Mutant(_neighbour_is_cancelled, "LostFromQueue", options=_SHORT),
     "operators: a job that should run now is dropped": Mutant(_hastened_job_is_dropped, "LostFromQueue", options=_SHORT),
     "operators: a pause is ignored": Mutant(lambda: [(ShareSettings, "pauses", lambda *_: False)], "DeliveredInAPause", options=_SHORT),
+}
+
+
+def _copies_are_for_all_groups():
+    original = Memos.jobs_in
+
+    def jobs_in(memos, run, copies, group):
+        return original(memos, run, deque(one._replace(group=group) for one in copies), group)
+
+    return [(Memos, "jobs_in", jobs_in)]
+
+
+def _closed_only_on_the_leader():
+    original = Ledger.cancel
+
+    def cancel(ledger, first, stop):
+        letter = ledger.waiting.find(first).part(first, stop)
+        result = original(ledger, first, stop)
+        ledger._changed[first] = letter
+        return result
+
+    return [(Ledger, "cancel", cancel)]
+
+
+LETTER_MUTANTS = {
+    "letters: a ticket can be used again": Mutant(lambda: [(Memos, "_redeem", lambda *_: True)], "LetterRunsTwice"),
+    "letters: tickets are not replicated": Mutant(lambda: [(Memos, "take", lambda *_: [])]),
+    "letters: no ticket is valid": Mutant(lambda: [(Memos, "_redeem", lambda *_: False)]),
+    "letters: a copy is for all groups": Mutant(_copies_are_for_all_groups, "LetterRunsInAnotherGroup"),
+    "letters: the next letter is closed, too": Mutant(_neighbour_is_cancelled, "LostLetter"),
+    "letters: closing is not replicated": Mutant(_closed_only_on_the_leader),
 }

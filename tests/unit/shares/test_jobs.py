@@ -138,7 +138,8 @@ def test_jobs_that_outlast_their_locks_show_in_health():
         assert member.acknowledge((0, 0, Verdict.ACCEPT)) == ErrorCode.INVALID_RECORD_STATE
         base = bench.process.node.base
         base.troubles.tick(base.clock.now_ms())
-        shown.append(EXPIRED in base.troubles.shown())
+        assert EXPIRED not in base.troubles.shown()
+        shown.append(EXPIRED.code in [one.code for one in bench.watched().problems])
     assert shown == [False, True]
 
 

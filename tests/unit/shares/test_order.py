@@ -309,7 +309,8 @@ def test_beyond_the_limit_health_names_the_key_by_a_record(limits, monkeypatch, 
     assert (get(member), get(member)) == ([0], [])
     troubles = bench.process.node.base.troubles
     troubles.tick(bench.process.clock.now_ms())
-    (reason,) = troubles.shown()[KEY_LIMIT]
+    assert KEY_LIMIT not in troubles.shown()
+    (reason,) = [one.reason for one in bench.watched().problems if one.code == KEY_LIMIT.code]
     assert "jobs-0" in reason and "for the key of the record at offset 1" in reason and "secret" not in reason + caplog.text
     assert [(one.reason, bench.watched().status) for one in bench.watched().waiting] == [("key_limit", "warning")]
     delete_below(bench, 1400)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError
 from chronik._kafka.client.queues.provisioning import DEAD_LETTERS, ensure_topic, request_topic
+from chronik._kafka.dead_letters import LETTER_HOLD
+
+log = logging.getLogger("chronik")
 
 DELIVERY_LIMIT = "share.delivery.count.limit"
 REDELIVERY_BACKOFF = "share.redelivery.backoff.ms"
@@ -50,6 +54,17 @@ class GroupSetup:
         """Create their topic, unless an operator has named another."""
         if not self.is_set(DEAD_LETTER_TOPIC) or self.value(DEAD_LETTER_TOPIC) == self.dead_letters:
             ensure_topic(self._client, self.dead_letters, lambda client, name: request_topic(client, name, 1, DEAD_LETTERS))
+            self._maybe_let_closed_letters_expire()
+
+    def _maybe_let_closed_letters_expire(self) -> None:
+        """The topic begins by keeping everything. It gets the brokers' retention together with the hold, which they refuse during an upgrade."""
+        try:
+            rows = {row["name"]: row for row in topics.settings(self._client, "topic", self.dead_letters)}
+            keeps_everything = rows["retention.ms"]["value"] == rows["retention.bytes"]["value"] == "-1"
+            if keeps_everything and LETTER_HOLD in rows and not rows[LETTER_HOLD]["changed"]:
+                topics.change_settings(self._client, "topic", self.dead_letters, {LETTER_HOLD: "true"}, unset=["retention.ms"])
+        except RefusedError as error:
+            log.info("%s keeps resent and discarded letters for now: %s", self.dead_letters, error)
 
     def apply(self, changes: dict[str, str]) -> None:
         """If the user lacks the right, the error has the command for an operator."""

@@ -1,0 +1,38 @@
+"""The commonest exceptions of a share group, for `kraft-ctl group describe`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.queues.jobs import JobList, Selection
+from chronik._kafka.client.queues.letters import LetterList
+from chronik._kafka.jobs import JobState, headline_of
+
+COLUMNS = {"jobs": "JOBS", "state": "STATE", "example": "LAST EXCEPTION"}
+EXCEPTIONS_MAX = 3
+"""Of retrying jobs, and of open letters."""
+
+
+def commonest(client: Client, group: str) -> list[dict[str, Any]]:
+    """Return a row for each, with the message of its first job. Topics that the user may not read are left out. Raises ClientError."""
+    return [*_retrying(client, group), *_dead(client, group)]
+
+
+def _retrying(client: Client, group: str) -> Iterator[dict[str, Any]]:
+    selection = Selection(frozenset({JobState.RETRYING}))
+    for (_, exception), count in JobList(client, group, selection).counts().most_common(EXCEPTIONS_MAX):
+        jobs = JobList(client, group, replace(selection, exception=exception)).page(1, seconds=0).jobs
+        yield _row("retrying", exception, count, jobs[0].span.reason if jobs else "")
+
+
+def _dead(client: Client, group: str) -> Iterator[dict[str, Any]]:
+    for exception, count in LetterList(client, group, Selection()).counts().most_common(EXCEPTIONS_MAX):
+        letters = LetterList(client, group, Selection(exception=exception)).page(1, seconds=0).letters
+        yield _row("dead", exception, count, letters[0].reason if letters else "")
+
+
+def _row(state: str, exception: str, count: int, reason: str) -> dict[str, Any]:
+    return {"state": state, "exception": exception, "jobs": count, "example": headline_of(reason) or exception or None}
