@@ -12,7 +12,7 @@ from chronik._kafka.client.queues.group_setup import GroupSetup
 from tests.integration.commands import administer
 from tests.integration.nodes import FEW_COORDINATORS, in_sync
 from tests.integration.older import older_version
-from tests.integration.test_letters import GROUPS, Shop
+from tests.integration.test_letters import GROUPS, REJECTED, Shop
 from tests.processes import ProcessCluster, wait_until
 
 
@@ -55,6 +55,7 @@ def test_letters_through_a_rolling_upgrade(tmp_path):
         expected = {"copying": ("failing", 1), "pointing": ("failing", 4), "copying.resent": ("ok", 0)}
         wait_until("the open letters to be counted", lambda: statuses() == expected)
         assert "4 open dead letters" in administer(cluster, "lag", "--problems").stdout
+        assert REJECTED in administer(cluster, "group", "describe", "pointing").stdout
         assert resend(b"4") == [] and not shop.open("copying")
         wait_until("closed letters to have a retention", lambda: not keeps_closed_letters())
         assert cluster.surprises() == []

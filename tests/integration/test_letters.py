@@ -1,6 +1,5 @@
 """Dead letters are listed, resent and discarded on a real node, for confluent-kafka's share consumers."""
 
-import json
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -9,7 +8,6 @@ from unittest.mock import patch
 
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
-from typer.testing import CliRunner
 
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
@@ -20,7 +18,7 @@ from chronik._kafka.client.queues.jobs import BEGINNING, Place, Selection
 from chronik._kafka.dead_letters import LETTER_HOLD
 from chronik._kafka.jobs import LetterState
 from chronik._kafka.records.reader import Record
-from cli.ctl.app import app
+from cli.ctl.failures import commonest
 from tests.processes import WAIT_S, wait_until
 
 GROUPS = ("copying", "pointing")
@@ -137,8 +135,7 @@ def test_letters_are_found_by_their_place_origin_and_exception(shop):
     assert letters.state_of(shop.client, Place("jobs", 0, 0)) is None
     with pytest.raises(ValueError, match="one letter"):
         letters.resend(shop.client, "copying", shop.list("copying").targets(), letter.record)
-    described = CliRunner().invoke(app, ["group", "describe", "copying", "-b", shop.bootstrap, "--admin", "ADMIN", "--format", "json"])
-    assert json.loads(described.stdout)["exceptions"] == [{"state": "dead", "exception": REJECTED, "jobs": 3, "example": REJECTED}]
+    assert commonest(shop.client, "copying") == [{"state": "dead", "exception": REJECTED, "jobs": 3, "example": REJECTED}]
 
 
 def test_letters_that_an_earlier_command_has_sent_are_not_open(shop):

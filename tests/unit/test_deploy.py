@@ -24,7 +24,7 @@ def promtool(*arguments: object) -> None:
 
 def test_metrics_that_rules_and_dashboard_name_are_in_the_source() -> None:
     """Fast; `tests/integration/test_operations_pages.py` asks a real node."""
-    source = (ROOT / "broker" / "node" / "health" / "metrics.py").read_text()
+    source = "".join(file.read_text() for file in (ROOT / "broker" / "node" / "health").glob("*metrics.py"))
     assert len(named_metrics()) > 20
     assert {name for name in named_metrics() if f'"{name}"' not in source} == set()
 

@@ -103,15 +103,16 @@ def test_status_and_age_leave_out_delayed_jobs():
     bench.wait(12_000)
     (report,) = bench.watched().partitions
     assert (report.status, report.lag_ms, report.jobs) == ("ok", 0, Jobs(delayed=1, unreadable_times=1, done=1))
+    assert (bench.watched().status, [one.code for one in bench.watched().problems]) == ("failing", ["queue_time_unreadable"])
     bench.wait(4000)
-    assert bench.watched().status == "ok"
+    assert bench.watched().partitions[0].status == "ok"
     bench.wait(11_000)
     assert bench.watched().status == "stalled" and 12_000 <= bench.watched().lag_ms < 13_000
     member.fetch()
     bench.produce()
     member.acknowledge((0, 0, Verdict.ACCEPT))
     bench.wait(1000)
-    assert bench.watched().status == "ok" and 1000 <= bench.watched().lag_ms < 2000
+    assert bench.watched().partitions[0].status == "ok" and 1000 <= bench.watched().lag_ms < 2000
 
 
 def test_any_batch_is_divided_whole_or_refused():

@@ -105,7 +105,7 @@ def test_a_topic_that_names_its_group_is_held_and_shown_before_the_first_member(
     found = bench.watched()
     assert (found.state, found.status, found.lag, found.waiting) == ("Empty", "stopped", 3, (Waiting("jobs", "never_read", 3),))
     assert sum("g" in one.member.consumer_lag.groups for one in bench.cluster.nodes.values()) == 1
-    backlog, blocked = ([(one.labels, one.value) for one in family.samples] for family in waiting_metrics([found]))
+    backlog, blocked, *_ = ([(one.labels, one.value) for one in family.samples] for family in waiting_metrics([found]))
     assert backlog == [({"group": "g", "topic": "jobs"}, 3)] and blocked == [({"group": "g", "topic": "jobs", "reason": "never_read"}, 3)]
     assert bench.positions() == [(0, 3)]
     assert finish(bench, 0) == [0, 1, 2]
