@@ -104,9 +104,10 @@ _DEFINITIONS = (
     _topic("errors.deadletterqueue.group.enable", _T.BOOLEAN, "false", "Share groups may write dead letters to this topic.", acts=True),
     _topic(
         LETTER_HOLD,
-        _T.BOOLEAN,
-        None,
-        "Not in Kafka: retention spares open dead letters. By default it does, unless the topic has its own retention.ms or retention.bytes.",
+        _T.STRING,
+        "auto",
+        "Not in Kafka: retention spares open dead letters. With auto it does, unless the topic has its own retention.ms or retention.bytes.",
+        Choices(("auto", "true", "false")),
         acts=True,
     ),
     _topic(

@@ -36,8 +36,9 @@ def takes_letters(topic: TopicImage | None) -> bool:
 
 def holds_letters(topic: TopicImage) -> bool:
     """Whether retention spares open letters. By default, only a limit that was set on the topic itself deletes them."""
-    if LETTER_HOLD in topic.configs:
-        return topic.configs[LETTER_HOLD].strip().lower() == "true"
+    choice = topic.configs.get(LETTER_HOLD, "auto").strip().lower()
+    if choice != "auto":
+        return choice == "true"
     return takes_letters(topic) and all(int(topic.configs.get(name, -1)) < 0 for name in ("retention.ms", "retention.bytes"))
 
 
