@@ -68,6 +68,13 @@ def test_a_long_number_of_another_writer_keeps_its_digits(kind):
     assert str(getattr(value, "root", value)["amount"]) == "12345678901234567890.123456780"
 
 
+def test_a_long_number_leaves_the_other_numbers_of_a_model_floats():
+    kind = pydantic.create_model("Payment", amount=(Decimal, ...), extra=(dict, ...))
+    value = read(kind, b'{"amount": 12345678901234567890.123456780, "extra": {"rate": 0.1, "sum": 0.30000000000000004}}')
+    assert str(value.amount) == "12345678901234567890.123456780"
+    assert [type(one) for one in value.extra.values()] == [float, float]
+
+
 class Paid(pydantic.BaseModel):
     kind: Literal["paid"] = "paid"
     order_id: int = pydantic.Field(alias="orderId")
