@@ -114,14 +114,19 @@ async def job_start_ms(handlers: int) -> float:
     async def handle(sent_s: float) -> None:
         waits.put_nowait(time.perf_counter() - sent_s)
 
-    others = [quiet.handler(group=next(_names))(lambda _: None) for _ in range(handlers - 1)]
+    begun: list[float] = []
+    others = [quiet.handler(group=f"quiet{number}")(lambda value: begun.append(value)) for number in range(handlers - 1)]
+    mark = time.perf_counter()
+    await quiet.asend(mark)
     found = []
     async with chronik.running(handle, *others):
+        while begun.count(mark) < len(others):
+            await asyncio.sleep(0.1)
         for _ in range(150):
             await topic.asend(time.perf_counter())
             found.append(await waits.get())
             await asyncio.sleep(0.03)
-    return 1000 * median(found[50:])
+    return 1000 * median(found)
 
 
 def print_idle(cluster: Cluster) -> None:
