@@ -7,7 +7,7 @@ import inspect
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from importlib import import_module
@@ -19,6 +19,7 @@ from chronik._kafka.client.queues.share_holdings import Job
 from chronik._topics.handlers import Handler, name_of
 from chronik._topics.hooks import Hook, resumed
 from chronik._topics.record import Record
+from chronik._topics.threads import Threads
 
 Result = TypeVar("Result")
 _ENDED = object()
@@ -65,7 +66,7 @@ class Caller:
         self._loop_hooks = [hook for hook in hooks if hook.is_async or self._is_async or wraps_coroutine]
         self._thread_hooks = [hook for hook in hooks if hook not in self._loop_hooks]
         self._loop = asyncio.get_running_loop()
-        self._threads = ThreadPoolExecutor(threads_max, "chronik-handler")
+        self._threads = Threads(threads_max)
         self._reconnecting: asyncio.Task[None] | None = None
 
     async def call(self, call: Call, value: object, record: Record[Any] | None) -> None:
@@ -103,7 +104,7 @@ class Caller:
         return await asyncio.wrap_future(self._threads.submit(copy_context().run, function, *arguments))
 
     def close(self) -> None:
-        self._threads.shutdown(wait=False)
+        self._threads.close()
 
     async def _call_plain(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> None:
         """A plain function that returns a coroutine is a decorator's wrapper, and its work is not done before that has run."""

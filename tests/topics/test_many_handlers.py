@@ -65,7 +65,7 @@ def test_fifty_idle_handlers_take_little_also_after_an_outage_of_all_nodes(kafka
     def work_and_rest(process, job):
         kafka_cluster.produce("jobs", job)
         kafka_cluster.wait_for(lambda: all(f"did {job} g{number}\n" in log.read_text() for number in range(50)), PATIENCE_S)
-        kafka_cluster.wait_for(lambda: len(process.net_connections()) <= 20, PATIENCE_S)
+        kafka_cluster.wait_for(lambda: process.num_threads() <= 10 and len(process.net_connections()) <= 20, PATIENCE_S)
 
     with started(tmp_path, kafka_cluster.celery_url(), *CHRONIK, "run", "app") as worker:
         work_and_rest(psutil.Process(worker.pid), "first")
