@@ -141,11 +141,12 @@ def _closed_only_on_the_leader():
     return [(Ledger, "cancel", cancel)]
 
 
+_SHORT = {"nodes": 3, "event_seconds": 8}
 LETTER_MUTANTS = {
-    "letters: a ticket can be used again": Mutant(lambda: [(Memos, "_redeem", lambda *_: True)], "LetterRunsTwice"),
-    "letters: tickets are not replicated": Mutant(lambda: [(Memos, "take", lambda *_: [])]),
+    "letters: a ticket can be used again": Mutant(lambda: [(Memos, "_redeem", lambda *_: True)], "LetterRunsTwice", options=_SHORT),
+    "letters: tickets are not replicated": Mutant(lambda: [(Memos, "take", lambda *_: [])], "LetterRunsTwice", 2, _SHORT),
     "letters: no ticket is valid": Mutant(lambda: [(Memos, "_redeem", lambda *_: False)]),
-    "letters: a copy is for all groups": Mutant(_copies_are_for_all_groups, "LetterRunsInAnotherGroup"),
-    "letters: the next letter is closed, too": Mutant(_neighbour_is_cancelled, "LostLetter"),
+    "letters: a copy is for all groups": Mutant(_copies_are_for_all_groups, "LetterRunsInAnotherGroup", options=_SHORT),
+    "letters: the next letter is closed, too": Mutant(_neighbour_is_cancelled, "LostLetter", options=_SHORT),
     "letters: closing is not replicated": Mutant(_closed_only_on_the_leader),
 }
