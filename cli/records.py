@@ -9,6 +9,7 @@ import msgspec
 from broker.metadata.builder import RESOURCE_BROKER
 from broker.metadata.records import ConfigChanged, CredentialChanged, MirrorChanged, Record, decode_records
 from broker.partition.copy_state import CopyState
+from broker.partition.kept import Kept
 from broker.partition.shares import ShareCommand
 from broker.partition.state import LogStart, decode_command
 from broker.partition.tier_state import TierState
@@ -41,6 +42,8 @@ def content_of(info: FrameInfo) -> list[Row]:
             command = decode_command(bytes(info.payload))
             if isinstance(command, TierState):
                 return [{"tier": msgspec.to_builtins(msgspec.structs.asdict(command))}]
+            if isinstance(command, Kept):
+                return [{"thinned_below": command.end_offset, "kept": [list(one) for one in command.ranges(0, command.end_offset)]}]
             if isinstance(command, CopyState):
                 return [{"mirror": msgspec.structs.asdict(command)}]
             if isinstance(command, ShareCommand):

@@ -19,6 +19,7 @@ from broker.partition.context import PartitionContext, Watermarks
 from broker.partition.copy_state import PROMOTED, CopyState
 from broker.partition.copy_writer import CopyWriter
 from broker.partition.isr import members
+from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.lookup import OffsetSearch, search_tiers
 from broker.partition.observer import APPLY_BYTES, Observer, join_state, split_state
 from broker.partition.preparing import Preparer
@@ -84,6 +85,7 @@ class Partition:
         "compactions",
         "group_id",
         "index",
+        "kept",
         "shares",
         "survey",
         "topic",
@@ -119,6 +121,7 @@ class Partition:
         self._max_timestamp_offset = -1
         self.compactions = 0
         self.shares = ShareLog()
+        self.kept: Kept = ALL_KEPT
         self.survey = TimestampSurvey(self._marks, self._end_survey)
         self._observer = context.observe(topic, index) if context.observe is not None else None
 
@@ -338,6 +341,8 @@ class Partition:
                 return False
             self._marks.tier = command
             self._move_log_start(self._marks.log_start_offset)
+        elif isinstance(command, Kept):
+            self.kept = command
         elif isinstance(command, LogStart):
             self._move_log_start(command.offset)
         else:
@@ -395,10 +400,10 @@ class Partition:
         self._captured = None
 
     def maybe_start_segment(self, active: SegmentSummary) -> bool:
-        """Begin a new segment if `active`, the last of `segments`, is too old or too large, or if all of its records are deleted."""
+        """Begin a new segment if `active`, the last of `segments`, is too old or too large, or if all of its records have expired."""
         if active.first_index > self._applied_index or self._group.log.quarantined:
             return False
-        emptied = active.first_offset < active.end_offset <= self._marks.local_start_offset
+        emptied = active.first_offset < active.end_offset <= max(self._marks.local_start_offset, self.kept.end_offset)
         return self._rolling.is_due(active, emptied, self._context.wall_time_ms()) and self._start_segment()
 
     def on_leadership(self, leader: bool) -> None:
@@ -464,6 +469,7 @@ class Partition:
                 self.shares.capture(),
                 self._appender.copy_state,
                 marks.tier,
+                self.kept,
             )
         )
         return own if self._observer is None else join_state(own, self._observer.capture())
@@ -478,6 +484,7 @@ class Partition:
     def on_compacted(self, settled: Collection[int]) -> None:
         """Call this just before the log's entries are replaced by compacted ones. `settled`: see `Compaction`."""
         self._producers.transactions.aborted.forget(settled)
+        self._group.log.delete_delay_ms = self._appender.config.file_delete_delay_ms  # the log start may not have moved since it was set
         self.compactions += 1
         self._captured = None
         self._reader.forget()
@@ -496,6 +503,7 @@ class Partition:
         self.shares.restore(state.shares)
         self._appender.copy_state = state.copy
         self._marks.tier = state.tier
+        self.kept = state.kept
         self._reader.forget()  # the log may have been replaced too
         self._captured = None
         self._applied_index = index

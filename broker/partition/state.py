@@ -9,7 +9,7 @@ Two fields may follow, which version 0.1.0 skips: `timestamp` at the end of a pr
 `broker.partition.survey`; if it is missing, the high watermark). Each replica resets the latter by itself, so it may differ between them.
 Then `shares` may follow, the bytes of `broker.partition.shares.ShareLog.capture`, and then the `CopyState` of a mirrored partition.
 Command 1: [version, type, …]. Type 1 = log start: offset. Type 2 = expiry of producers: their ids. Type 3: `ShareCommand`. Type 4: `CopyState`.
-Type 5: `TierState`, which also ends the state of a tiered partition.
+Type 5: `TierState`, which also ends the state of a tiered partition. Type 6: `Kept`, which follows it in the state of a thinned one.
 
 To change a format, add a version, keep reading the old ones, and write the old one until every node of a cluster can read the new one.
 """
@@ -22,11 +22,13 @@ from typing import NamedTuple
 import msgspec
 
 from broker.partition.copy_state import NOT_COPIED, CopyState
+from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.producer_entry import AppendedBatch, ProducerEntry
 from broker.partition.shares import ShareCommand, decode_share_command, encode_share_command
 from broker.partition.tier_state import NOT_TIERED, TierState
 from broker.partition.transactions import AbortedIndex, TransactionIndex
 from chronik._base.errors import DamageError, check
+from wal.entry import Buffer
 
 STATE_VERSION = 2
 COMMAND_VERSION = 1
@@ -34,6 +36,7 @@ _LOG_START = 1
 _EXPIRE = 2
 _COPY = 4
 _TIER = 5
+_KEPT = 6
 _ABORTED_FIELD = 6
 
 
@@ -50,6 +53,7 @@ class PartitionState(NamedTuple):
     shares: bytes = b""
     copy: CopyState = NOT_COPIED
     tier: TierState = NOT_TIERED
+    kept: Kept = ALL_KEPT
 
 
 class LogStart(NamedTuple):
@@ -64,7 +68,7 @@ class ExpireProducers(NamedTuple):
     producer_ids: tuple[int, ...]
 
 
-Command = LogStart | ExpireProducers | ShareCommand | CopyState | TierState
+Command = LogStart | ExpireProducers | ShareCommand | CopyState | TierState | Kept
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -95,6 +99,7 @@ class _StoredState(msgspec.Struct, frozen=True, array_like=True):
     shares: bytes = b""
     copy: CopyState = NOT_COPIED
     tier: TierState = NOT_TIERED
+    kept: Kept = ALL_KEPT
 
 
 _state_decoder = msgspec.msgpack.Decoder(_StoredState)
@@ -103,6 +108,8 @@ _copy_decoder = msgspec.msgpack.Decoder(CopyState)
 _COPY_PREFIX = bytes((0x93, COMMAND_VERSION, _COPY))
 _tier_decoder = msgspec.msgpack.Decoder(TierState)
 _TIER_PREFIX = bytes((0x93, COMMAND_VERSION, _TIER))
+_kept_decoder = msgspec.msgpack.Decoder(Kept)
+_KEPT_PREFIX = bytes((0x93, COMMAND_VERSION, _KEPT))
 
 
 class StateEncoder:
@@ -127,6 +134,8 @@ class StateEncoder:
             optional = (state.shares, state.copy)
         if state.tier.version:
             optional = (state.shares, state.copy, state.tier)
+        if state.kept.version:
+            optional = (state.shares, state.copy, state.tier, state.kept)
         return _encoder.encode((STATE_VERSION, *state[:4], producers, state.transactions.aborted.encode(), state.survey_end_offset, *optional))
 
 
@@ -153,6 +162,7 @@ def decode_state(data: bytes) -> PartitionState:
         stored.shares,
         stored.copy,
         stored.tier,
+        stored.kept,
     )
 
 
@@ -168,6 +178,8 @@ def without_aborted(own: bytes) -> bytes:
 def encode_command(command: Command) -> bytes:
     if isinstance(command, ShareCommand):
         return encode_share_command(command)
+    if isinstance(command, Kept):
+        return _encoder.encode((COMMAND_VERSION, _KEPT, command))
     if isinstance(command, TierState):
         return _encoder.encode((COMMAND_VERSION, _TIER, command))
     if isinstance(command, CopyState):
@@ -177,11 +189,18 @@ def encode_command(command: Command) -> bytes:
     return _encoder.encode((COMMAND_VERSION, _EXPIRE, command.producer_ids))
 
 
+def decode_kept(command: Buffer) -> Kept | None:
+    """None for a command of another type."""
+    return _kept_decoder.decode(command[len(_KEPT_PREFIX) :]) if command[: len(_KEPT_PREFIX)] == _KEPT_PREFIX else None
+
+
 def decode_command(data: bytes) -> Command:
     """Raises InvariantError for an unknown command: replicas that skip it would differ."""
     if (shares := decode_share_command(data)) is not None:
         return shares
     try:
+        if (kept := decode_kept(data)) is not None:
+            return kept
         if data.startswith(_TIER_PREFIX):
             return _tier_decoder.decode(data[len(_TIER_PREFIX) :])
         if data.startswith(_COPY_PREFIX):
