@@ -112,7 +112,7 @@ class Queue:
         overdue = waiting.due_records(self._context.wall_time_ms())
         behind_key = 0 if self._order is None else min(self._order.lines.waiting, waiting.parked)  # a record in a line can also be delayed
         longest = Longest() if self._order is None else self._order.lines.longest()
-        unread = max(self.partition.high_watermark - ledger.end_offset, 0)
+        unread = self.partition.kept.count(ledger.end_offset, self.partition.high_watermark)
         return Jobs(
             due=overdue + sum(run.stop - run.first for run in ledger.ready()) + waiting.parked - behind_key + unread,
             delayed=waiting.records - waiting.dead - waiting.parked - overdue,
@@ -321,7 +321,7 @@ class Queue:
         count = min(room, len(window.runs))
         parked_before = ledger.waiting.parked
         for _ in range(count):
-            for run in self._take_run(window):
+            for run in self._kept_parts(self._take_run(window)):
                 ledger.admit(run, parks, settings.stores_endings)
         if not window.runs:
             ledger.end_offset = window.stop
@@ -337,6 +337,13 @@ class Queue:
 
     def _readable_end(self, settings: ShareSettings) -> int:
         return self.partition.last_stable_offset if settings.read_committed else self.partition.high_watermark
+
+    def _kept_parts(self, runs: Iterable[Run]) -> Iterable[Run]:
+        """Records that thinning has deleted are no jobs, even if this replica still has them."""
+        kept = self.partition.kept
+        if self.ledger.end_offset >= kept.end_offset:
+            return runs
+        return [run.part(first, stop) for run in runs for first, stop in kept.ranges(run.first, run.stop)]
 
     def look_ahead(self) -> None:
         """A step towards knowing which of the unread records are delayed. It reads nothing from a bucket."""
@@ -523,23 +530,27 @@ class Queue:
                 self.ledger.bury(first, stop)
             self._changed()
 
-    def trim(self) -> bool:
-        """Count deleted records as lost. Returns whether there were any; more may follow."""
+    def trim(self, offset: int = 0) -> bool:
+        """Count deleted records, and those below `offset`, as lost. Returns whether there were any; more may follow."""
         partition, ledger = self.partition, self.ledger
-        lost = ledger.trim(partition.log_start_offset)
+        unread = max(ledger.end_offset, partition.log_start_offset)
+        if offset > unread:
+            ledger.end_offset += offset - unread - partition.kept.count(unread, offset)  # these were deleted before the group began
+        offset = max(offset, partition.log_start_offset)
+        lost = ledger.trim(offset)
         if lost and is_book(self.group):
             self._context.warn("%s-%d: %d open dead letters were deleted", partition.topic, partition.index, lost)
             self._write()
         elif lost:
             self._context.counts["lost"] += lost
             text = "share group %r has lost unfinished records of %s-%d, %d so far: offsets below %d were deleted"
-            facts = partition.topic, partition.index, ledger.totals.lost, partition.log_start_offset
+            facts = partition.topic, partition.index, ledger.totals.lost, offset
             if self._context.settings(self.group).holds_retention:
                 self._context.warn(text, self.group, *facts)  # somebody has deleted them on purpose, as `celery purge` does
             else:
                 self._context.report(LOST, text, self.group, *facts, count=lost)
             if self._order is not None:
-                self._order.lines.trim(partition.log_start_offset)
+                self._order.lines.trim(offset)
             self._write()
         return bool(lost)
 
