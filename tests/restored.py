@@ -90,8 +90,8 @@ def contents(archive, files):
             else:
                 state = decode_state(own)
                 start = found.starts[group] = state.log_start_offset
-                payloads = [*_blocks(archive.bucket, state.tier.spans, start, state.tier.local_start_offset), *_payloads(log)]
-                found.records[group] = {offset: value for offset, value in _committed(payloads) if offset >= start}
+                payloads = [*_blocks(archive.bucket, state.tier.spans, start, state.tier.local_start_offset), *payloads_of(log)]
+                found.records[group] = {offset: value for offset, value in committed_of(payloads) if offset >= start}
                 found.copies[group] = state.copy
                 assert not state.transactions.open
     return found
@@ -104,7 +104,7 @@ def _blocks(bucket, spans, start, end):
             yield from _blocks(bucket, unpack_index(data), start, end) if span.level else (data[: span.size_bytes],)
 
 
-def _payloads(log):
+def payloads_of(log):
     index = log.first_index
     while index <= log.last_index:
         job = log.read_job(index, 1 << 20)
@@ -113,7 +113,7 @@ def _payloads(log):
         yield from (one.payload() for one in job.entries if one.kind == EntryKind.DATA and one.size)
 
 
-def _committed(payloads):
+def committed_of(payloads):
     """The log may begin with batches that the tiered blocks before it have, too."""
     pending, last_offset = {}, -1
     for payload in payloads:

@@ -9,6 +9,10 @@ from itertools import groupby
 from broker.backup.archive import Archive, Backup, BackupError, Damaged
 from broker.remote.bucket import BucketError, MissingObject, Readable
 from broker.remote.pins import Pinned
+from broker.remote.spans import Span
+
+Starts = dict[bytes, tuple[int, Sequence[Span]]]
+"""The log start and the spans of each tiered partition in a backup."""
 
 
 class PinReader:
@@ -23,7 +27,7 @@ class PinReader:
         self.keep_ms = keep_ms
         self._passed_ms = passed_ms
         self._started_ms = passed_ms()
-        self._starts: dict[Backup, dict[bytes, int]] = {}  # of the tiered partitions of the older backups that were read
+        self._starts: dict[Backup, Starts] = {}  # of the older backups that were read
 
     def read(self, bucket: Readable) -> Pinned:
         archive = Archive(bucket)
@@ -39,22 +43,24 @@ class PinReader:
         # Log starts only rise within a history. So among backups with the same tiered partitions, the oldest pins most.
         runs = groupby(backups[:-1], key=lambda one: (one.history, one.tiered))
         self._starts = dict(found for _, run in runs if (found := self._oldest_starts(archive, run)))
-        for starts in self._starts.values():
-            for group, start in starts.items():
+        trees: dict[bytes, Sequence[Span]] = {group: newest.chains[group].spans or () for group in offsets}
+        for starts in reversed(self._starts.values()):
+            for group, (start, spans) in starts.items():
+                trees[group] = spans
                 offsets[group] = min(start, offsets.get(group, start))
-        return Pinned(offsets, self.backs_up, frozenset(one.history for one in backups))
+        return Pinned(offsets, self.backs_up, frozenset(one.history for one in backups), trees)
 
     def _have_expired(self, backups: Sequence[Backup]) -> bool:
         since_ms = max(backups[-1].time_ms, self._started_ms)
         keep_ms = max(one.keep_ms or self.keep_ms for one in backups)
         return not self.backs_up and self._passed_ms() >= since_ms + keep_ms
 
-    def _oldest_starts(self, archive: Archive, backups: Iterable[Backup]) -> tuple[Backup, dict[bytes, int]] | None:
+    def _oldest_starts(self, archive: Archive, backups: Iterable[Backup]) -> tuple[Backup, Starts] | None:
         """A backup that is damaged, or was collected just now, pins nothing."""
         for backup in backups:
             if backup in self._starts:
                 return backup, self._starts[backup]
             with suppress(Damaged, MissingObject):
                 chains = archive.manifest(backup.number).chains
-                return backup, {group: chain.log_start_offset for group, chain in chains.items() if chain.may_be_tiered}
+                return backup, {group: (chain.log_start_offset, chain.spans or ()) for group, chain in chains.items() if chain.may_be_tiered}
         return None

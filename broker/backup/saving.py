@@ -21,6 +21,7 @@ from broker.backup.settling import SETTLED, is_shared, merges, shared_tail, size
 from broker.partition.partition import Partition
 from broker.remote.limits import BackupLimits
 from broker.remote.requests import TRANSFERS
+from broker.remote.spans import generation_of
 from broker.remote.store import Store
 from wal.api import GroupLog, ReadJob, StartState
 
@@ -40,8 +41,9 @@ class Overtaken(BackupError):
 class Cut:
     """The end of a partition's backup.
 
-    `state`: it is saved instead of the log. `segments`: of a compacted log, the end offset of each segment by its number.
+    `state`: it is saved instead of the log. `segments`: of a log that may be compacted or thinned, the end offset of each segment by its number.
     `tiered_offset`: the records below it are in the bucket already. `first_offset`: where the upload began, -1 before that.
+    `generation`: of the tiered objects.
     """
 
     partition: Partition
@@ -52,14 +54,16 @@ class Cut:
     segments: dict[int, int] = field(default_factory=dict)
     tiered_offset: int = 0
     first_offset: int = -1
+    generation: int = 0
 
     @staticmethod
     def of(partition: Partition) -> Cut:
         index, term = partition.group.applied_index, partition.leader_epoch
         cut = Cut(partition, index, term, partition.log_start_offset, tiered_offset=partition.tier.end_offset)
+        cut.generation = generation_of(partition.tier.spans)
         if partition.observer is not None:
             cut.state = StartState(index, term, partition.high_watermark, b"", partition.observer.capture())
-        elif partition.config.compacted:
+        elif partition.config.compacted or partition.shares.number:
             cut.segments = {segment.number: segment.end_offset for segment in partition.group.log.segments()}
         return cut
 
@@ -79,7 +83,9 @@ class Cut:
             return
         if chain.start is not None and chain.start.end_offset > max(self.partition.log_start_offset, self.tiered_offset):
             raise Overtaken(f"records of {self.name} have left the disk during the backup")
-        # Compaction may have removed a record in favour of one after the cut.
+        if generation_of(chain.spans or ()) > self.generation:
+            raise Overtaken(f"the tiered records of {self.name} were thinned during the backup")
+        # Compaction may have removed a record in favour of one after the cut, and thinning a job that was finished after it.
         log = self.partition.group.log
         replaced = self.segments.keys() - {segment.number for segment in log.segments()} if self.segments else set()
         if any(self.segments[number] > max(self.first_offset, log.start_offset) for number in replaced):
@@ -218,7 +224,7 @@ class Saver:
             return Chain(read_ms=self._time_ms, begun_ms=self._time_ms, compacted_offset=_compacted_offset(log)), 0
         if self._upkeep.settles:
             return chain, 0
-        return _without_merged(chain, log, self._limits.piece_bytes)
+        return _without_merged(chain, log, self._limits.piece_bytes, cut.partition.kept.end_offset)
 
     def _is_due_for_erasure(self, chain: Chain, log: GroupLog) -> bool:
         """Kept backups hold each upload of a log, so a large one waits until the upload before it is about to expire."""
@@ -320,7 +326,8 @@ def continues(chain: Chain, cut: Cut, age_ms: int, limits: BackupLimits) -> bool
     if chain.start is not None and chain.start.end_offset > cut.needless_offset:
         return False  # the topic is no longer tiered
     compacted = _compacted_offset(log)
-    if compacted and size_of(chain.pieces) > 2 * log.size_bytes + limits.shared_bytes:
+    has_shrunk = compacted or cut.partition.kept.end_offset > cut.needless_offset
+    if has_shrunk and size_of(chain.pieces) > 2 * log.size_bytes + limits.shared_bytes:
         return False
     # As for a consumer, a tombstone after the chain's end is safe for delete.retention.ms. A new leader may have received a compacted log.
     new_leader = config.compacted and (chain.reader_term or chain.term) != cut.term and cut.partition.high_watermark > chain.end_offset
@@ -329,10 +336,10 @@ def continues(chain: Chain, cut: Cut, age_ms: int, limits: BackupLimits) -> bool
     return 2 * age_ms < config.delete_retention_ms or not (new_leader or compacted > chain.end_offset)
 
 
-def _without_merged(chain: Chain, log: GroupLog, piece_bytes: int) -> tuple[Chain, int]:
+def _without_merged(chain: Chain, log: GroupLog, piece_bytes: int, thinned_offset: int = 0) -> tuple[Chain, int]:
     """The part of `chain` that needs no new upload, and the level of the next piece."""
     pieces, level = list(chain.pieces), 0
-    compacted = _compacted_offset(log) if len(pieces) >= MERGED else 0
+    compacted = max(_compacted_offset(log), thinned_offset) if len(pieces) >= MERGED else 0
     while len(pieces) >= MERGED and pieces[-MERGED].end_offset >= compacted and log.term(pieces[-MERGED].index) is not None:
         tail = pieces[1 - MERGED :]
         if any(piece.level != level for piece in tail) or size_of(tail) > piece_bytes:

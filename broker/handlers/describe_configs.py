@@ -1,7 +1,7 @@
 """DescribeConfigs (key 32), versions 1-4: return settings of topics, groups, client metrics, this broker and its loggers, with their source.
 
 v1 source and synonyms · v2 same · v3 type and documentation · v4 flexible. Other resource types are INVALID_REQUEST. Without keys all settings are
-returned; unknown keys are left out.
+returned; unknown keys are left out. With our own field `include_held`, a topic also says what it keeps beyond its retention.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from chronik._kafka.security.acls import Operation
 
 def handle(services: Services, request: Request, body: DescribeConfigsRequest) -> DescribeConfigsResponse:
     results = []
+    held = services.broker.administration.held() if body.include_held else {}
     known: dict[Hashable, list[DescribeConfigsResourceResult]] = {}  # most topics have the same settings, and describing one takes half a millisecond
     for resource in body.resources:
         result = DescribeConfigsResult(error_message=None, resource_type=resource.resource_type, resource_name=resource.resource_name)
@@ -39,6 +40,9 @@ def handle(services: Services, request: Request, body: DescribeConfigsRequest) -
             if key not in known:
                 known[key] = [_encode(setting, body) for setting in _describe(services, resource)]
             result.configs = known[key]
+            if resource.resource_type == TOPIC and resource.resource_name in held:
+                result.held_bytes = held[resource.resource_name].size_bytes
+                result.held_for = held[resource.resource_name].holders
         except KafkaError as error:
             result.error_code = error.code
             result.error_message = error.message or None

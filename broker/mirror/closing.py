@@ -17,6 +17,7 @@ class Door(msgspec.Struct, frozen=True, array_like=True):
     """What a leader says of its partition. `closings` is the number in its log, and `open` whether it accepts writes.
 
     If it is `settled`, no write or transaction is under way. For `sealed_offset` see `CopyState`.
+    Retention has deleted no record from `start_offset` on.
     """
 
     closings: int
@@ -40,7 +41,7 @@ def move_doors(partitions: Mapping[GroupId, Partition], wishes: Mapping[bytes, i
             state.closings,
             not (state.closed or config.closed),
             partition.last_stable_offset == partition.log_end_offset,
-            partition.log_start_offset,
+            max(partition.log_start_offset, partition.kept.end_offset),
             partition.high_watermark,
             state.sealed_offset,
         )

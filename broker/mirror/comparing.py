@@ -58,7 +58,8 @@ async def compare(source: Source, partition: Partition, offset: int, clock: Cloc
         if theirs is not None:  # a quota makes the response empty
             check_code(theirs.error_code, "reading the partition")
             ours = b"".join((await read_own(partition, result.next_offset)).chunks)
-            await asyncio.to_thread(compare_batches, theirs.records or b"", ours, partition.config.compacted, result)
+            has_gaps = partition.config.compacted or result.next_offset < partition.kept.end_offset
+            await asyncio.to_thread(compare_batches, theirs.records or b"", ours, has_gaps, result)
     return result
 
 
@@ -87,8 +88,9 @@ def compare_batches(theirs: Buffer, ours: Buffer, compacted: bool, result: Compa
         if one[MAGIC_POSITION:] == other[MAGIC_POSITION:] and base_offset in wanted and base_offset + last_delta in wanted:
             result.records += 0 if attributes & CONTROL_BIT else count
             continue
+        is_thinned = not one or not count  # the source has deleted these finished jobs
         try:
-            _compare_records(_records(one, wanted), _records(other, wanted), compacted, result)
+            _compare_records(_records(one, wanted), _records(other, wanted), compacted or is_thinned, result)
         except RecordError as error:
             result.difference = f"the batch at offset {base_offset} cannot be compared: {error}"
         if result.difference:

@@ -82,7 +82,7 @@ OnListen = Callable[[Dispatcher, KafkaListener, WalStore, Partitions], None]
 class ClientSide:
     """Kafka listener, dispatcher and handlers."""
 
-    def __init__(self, base: NodeBase, member: Member) -> None:
+    def __init__(self, base: NodeBase, member: Member, health: Health) -> None:
         config, settings = base.config, base.settings
         quorum = Quorum(member.meta_group, base.image, base.links, base.clock)
         broker = ServingBroker(
@@ -92,7 +92,7 @@ class ClientSide:
             base.leaders,
             member.replicas,
             base.controller,
-            Administration(str(config.data_dir), member.replicas, member.leadership, quorum),
+            Administration(str(config.data_dir), member.replicas, member.leadership, quorum, health.held),
             member.transactions.service,
             member.coordination,
             member.shares,
@@ -198,7 +198,7 @@ class Node:
         self._tasks.start()
         base.tasks.spawn(joining.watch_registration(member), essential=True)
         self._reporting.maybe_start(partial(joining.report_level, member))
-        self._clients = ClientSide(base, member)
+        self._clients = ClientSide(base, member, self.health)
         ports = self._clients.ports
         self.view.access.attach(self._clients.services, base.config, lambda: bool(ports.closed))
         if self._on_listen is not None:
@@ -226,6 +226,7 @@ class Node:
             "restore_topic": self._operations.restores.start,
             "restores": self._movement.restores,
             "cancel_task": self._movement.cancel_task,
+            "held": lambda topic: self.health.held().get(topic),
             "raft": self._operations.raft_state,
             "history": lambda: list(self._history.points),
         }

@@ -60,6 +60,15 @@ class AbortedIndex:
                 break
         return found
 
+    @staticmethod
+    def union(parts: Iterable[AbortedIndex]) -> AbortedIndex:
+        """The reverse of `part`."""
+        by_marker = {one._rows[at + _LAST_OFFSET]: one._rows[at : at + _FIELDS] for one in parts for at in range(0, len(one._rows), _FIELDS)}
+        found = AbortedIndex()
+        for marker in sorted(by_marker):
+            found._rows.extend(by_marker[marker])
+        return found
+
     def trim(self, log_start_offset: int) -> None:
         """Drop the transactions that ended below the log start."""
         del self._rows[: _FIELDS * self._ended_below(log_start_offset)]

@@ -7,20 +7,25 @@ Those pins therefore hold on every node, across restarts, and however old the ba
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from broker.remote.bucket import Readable
+from broker.remote.spans import Span, generation_of
 from broker.remote.store import Store
 from raft.api import Clock
 
 
 class Pinned(NamedTuple):
-    """`offsets`: the first pinned one of each partition, by its group id. `growing`: further backups are made. `histories`: of the backups."""
+    """`offsets`: the first pinned one of each partition, by its group id. `growing`: further backups are made. `histories`: of the backups.
+
+    `trees`: the spans of each partition in the oldest backup that pins it.
+    """
 
     offsets: Mapping[bytes, int]
     growing: bool = True
     histories: frozenset[int] = frozenset()
+    trees: Mapping[bytes, Sequence[Span]] = {}
 
 
 ReadPins = Callable[[Readable], Pinned]
@@ -62,6 +67,13 @@ class Pins:
         pinned = await self._load()
         unknown = 0 if pinned.growing else offset  # a partition that is in no backup yet may be in one that is being uploaded
         return min(offset, pinned.offsets.get(group, unknown))
+
+    async def oldest_tree(self, group: bytes, own: Sequence[Span]) -> Sequence[Span]:
+        """`own`, or the spans of a backup that has seen less thinning. Empty if that is unknown. Raises BucketError."""
+        if await self.spares_orphans():
+            return ()
+        pinned = await self._load()
+        return min(pinned.trees.get(group, () if pinned.growing else own), own, key=generation_of)
 
     async def topics(self) -> set[bytes]:
         """The ids of the topics that have pinned objects. Raises BucketError."""

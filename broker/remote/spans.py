@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import NamedTuple
+
 import msgspec
 from crc32c import crc32c
 
@@ -40,3 +43,23 @@ def check_bytes(span: Span, data: bytes, url: str = "") -> bytes:
 
 def unpack_index(data: bytes) -> tuple[Span, ...]:
     return _spans.decode(data)
+
+
+class Thinned(NamedTuple):
+    """The end of an object's name; see `broker.tiering.thinning`. `kept_offsets`: how many it was written for, None for all."""
+
+    generation: int = 0
+    kept_offsets: int | None = None
+
+
+def thinned_name(name: str, generation: int, kept_offsets: int) -> str:
+    return f"{name}-{generation}-{kept_offsets}" if generation else name
+
+
+def thinning_of(name: str) -> Thinned:
+    return Thinned(*map(int, name.rpartition("/")[2].split("-")[4:]))
+
+
+def generation_of(tree: Iterable[Span]) -> int:
+    """An index has the highest generation of the objects below it."""
+    return max((thinning_of(span.name).generation for span in tree), default=0)

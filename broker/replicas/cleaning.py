@@ -1,4 +1,4 @@
-"""Compacts the logs of topics with cleanup.policy=compact: selects the log that needs it most, one at a time. Loop thread only.
+"""Compacts the logs of topics with cleanup.policy=compact, and thins those that share groups hold: one at a time. Loop thread only.
 
 Each replica compacts its own log. After a restart a log may be compacted again from its start. Partitions in which a coordinator keeps its state need
 no compaction: each segment begins with the whole state, so old ones are deleted.
@@ -14,8 +14,11 @@ from functools import partial
 from broker.io.helper import Channel
 from broker.partition.cleaning.cleaner import LogCleaner
 from broker.partition.cleaning.scope import Scope, scope_of
+from broker.partition.cleaning.thinning import File, next_rewrite
 from broker.partition.cleaning.work import Limits
+from broker.partition.kept import Kept
 from broker.partition.partition import Partition
+from broker.partition.retention import entries_bytes
 from broker.settings import int_setting
 from raft.api import Clock
 from wal.entry import GroupId
@@ -32,6 +35,8 @@ RETRY_MS = 60_000
 PATIENCE_MS = 120_000
 """When logs have needed compaction for this long without a break, it no longer slows down for clients. It could fall behind for ever."""
 PARTITIONS_PER_TURN = 500
+THINNED_BYTES = 64 << 20
+"""Smaller segments are thinned together, up to this size."""
 FAILING = Trouble("compaction_failing", "the log of that node has the reason", after_ms=RETRY_MS // 2, expires_ms=10 * RETRY_MS)
 """Shown from the second pass on. One is interrupted whenever retention deletes its segment."""
 
@@ -65,6 +70,7 @@ class Cleaning:
         "_running",
         "_settings",
         "_start_helper",
+        "_thinned",
         "_waiting",
         "_wall_time_ms",
         "passes",
@@ -96,6 +102,7 @@ class Cleaning:
         self._wall_time_ms = wall_time_ms
         self._settings = settings
         self._ends: dict[GroupId, tuple[Partition, int]] = {}  # end offset of the last pass; not valid for a replica that was created again
+        self._thinned: dict[Partition, dict[int, int]] = {}  # `File.thinned_to` by the number of the segment
         self._retry_ms: dict[GroupId, int] = {}  # logs whose last pass failed, and when to try again
         self._next_ms = 0
         self._running = False
@@ -116,6 +123,7 @@ class Cleaning:
                 return
             self._next_ms = now_ms + int_setting(self._settings, "log.cleaner.backoff.ms")
             self._ends = {group_id: end for group_id, end in self._ends.items() if partitions.get(group_id) is end[0]}
+            self._thinned = {one: counts for one, counts in self._thinned.items() if partitions.get(one.group_id) is one}
             self._retry_ms = {group_id: at for group_id, at in self._retry_ms.items() if at > now_ms}
             if self.topics:
                 names = {partition.topic for partition in partitions.values()}
@@ -139,18 +147,41 @@ class Cleaning:
 
     def _scope(self, partition: Partition | None) -> Scope | None:
         """The part of the log to compact now, None if there is none."""
-        if partition is None or not partition.config.compacted or partition.observed or partition.group_id in self._retry_ms:
+        if partition is None or partition.observed or partition.group_id in self._retry_ms:
             return None
-        if partition.tier.end_offset > partition.log_start_offset:
-            return None  # without their tombstones, the keys in the bucket would come back
+        if not partition.config.compacted and partition.kept.end_offset <= partition.local_start_offset:
+            return None
         log = partition.group.log
         if log.quarantined or log.active_segment().first_index > partition.group.applied_index + 1:
             return None  # damaged, or still reading committed entries: their files must stay
+        if not partition.config.compacted:
+            return self._scope_to_thin(partition)
+        if partition.tier.end_offset > partition.log_start_offset:
+            return None  # without their tombstones, the keys in the bucket would come back
         end_offset = self._ends.get(partition.group_id, (partition, -1))[1]
         sealed = log.sealed.segments()
         if partition.survey.end_offset:
             sealed = partition.segments()[: len(sealed)]
         return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms(), log.sealed.has_gap_frames())
+
+    def _scope_to_thin(self, partition: Partition) -> Scope | None:
+        expired = [one for one in partition.group.log.sealed.segments() if one.end_offset <= partition.kept.end_offset]
+        released = sum(one.end_offset <= partition.local_start_offset for one in expired)
+        counts = self._thinned.get(partition, {})
+        files = [File(one.first_offset, one.end_offset, entries_bytes(one), counts.get(one.number)) for one in expired[released:]]
+        chosen = next_rewrite(files, partition.kept, THINNED_BYTES)
+        return Scope(released + chosen.stop, 0, 1.0, thins_from=released + chosen.start) if chosen else None
+
+    def _note_thinned(self, partition: Partition, first_index: int, kept: Kept, done: Callable[[int], None], end_offset: int) -> None:
+        """A pass has ended that has thinned the segments from `first_index` on to `kept`."""
+        before = self._thinned.get(partition, {})
+        counts = self._thinned[partition] = {}
+        for one in partition.group.log.segments():
+            if one.first_index == first_index and one.end_offset == end_offset:
+                counts[one.number] = kept.count(one.first_offset, one.end_offset)
+            elif one.number in before:
+                counts[one.number] = before[one.number]
+        done(end_offset)
 
     def _start(self, partition: Partition, scope: Scope, wall_ms: int) -> None:
         rate = self._settings.get("log.cleaner.io.max.bytes.per.second")
@@ -166,7 +197,10 @@ class Cleaning:
         shared = len(self._holders(partition.group_id)) > 1
         cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper, shared)
         self._running = True
-        cleaner.start(partial(self._done, partition, cleaner, size_before, self._clock.now_ms()))
+        done = partial(self._done, partition, cleaner, size_before, self._clock.now_ms())
+        if scope.thins_from is not None:
+            done = partial(self._note_thinned, partition, partition.segments()[scope.thins_from].first_index, partition.kept, done)
+        cleaner.start(done)
 
     def _done(self, partition: Partition, cleaner: LogCleaner, size_before: int, started_ms: int, end_offset: int) -> None:
         """`end_offset`: the log is compacted up to here, -1 if the pass has failed."""
@@ -184,12 +218,13 @@ class Cleaning:
         if end_offset < 0:
             self._retry_ms[partition.group_id] = self._clock.now_ms() + RETRY_MS
             return
-        partition.group.log.sealed.forget_gap_frames()
+        if not cleaner.thins:
+            partition.group.log.sealed.forget_gap_frames()
+            self._ends[partition.group_id] = partition, end_offset
         self.passes += 1
         total.passes += 1
         total.last_ms = self._wall_time_ms()
-        self._ends[partition.group_id] = partition, end_offset
         self._next_ms = 0  # look for the next log at once
         size = partition.group.log.size_bytes
-        text = "%s-%d: compacted up to offset %d, from %d to %d bytes in %.2f s"
-        log.info(text, partition.topic, partition.index, end_offset, size_before, size, seconds)
+        text = "%s-%d: %s up to offset %d, from %d to %d bytes in %.2f s"
+        log.info(text, partition.topic, partition.index, "thinned" if cleaner.thins else "compacted", end_offset, size_before, size, seconds)

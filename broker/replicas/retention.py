@@ -55,6 +55,9 @@ class Queues(Protocol):
     def allowed(self, partition: Partition, offset: int) -> int:
         """The highest log start up to `offset` that the partition's share groups allow now."""
 
+    def note_expired(self, partition: Partition, offset: int, tiered_bytes: int = 0) -> None:
+        """The records below `offset` are past their retention. `tiered_bytes`: those of them that are only in the bucket."""
+
 
 class Retention:
     """One per node. `topics` is the result of the last complete round, `deleted` counts since the start; both by topic name."""
@@ -166,6 +169,8 @@ class Retention:
             if now_ms == UNKNOWN:
                 self._next_check_ms = min(self._next_check_ms, self._next_round_ms)
             found = expired(segments, start, end, config, now_ms, grace)
+            if self.queues is not None:
+                self.queues.note_expired(partition, start if found is None else found.offset)
             if found is not None and self.queues is not None and (end := self.queues.allowed(partition, found.offset)) < found.offset:
                 found = expired(segments, start, end, config, now_ms, grace)
         if found is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from broker.coordinator.coordination import Coordination
@@ -11,6 +11,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
 from broker.partition.api import Partitions
 from broker.settings import StaticSettings
+from broker.shares.held import Held
 from broker.shares.service import ShareService
 from raft.api import Clock
 from wal.entry import GroupId
@@ -62,6 +63,10 @@ class Administration(Protocol):
 
     def disk_bytes(self) -> tuple[int, int]:
         """(total, free) bytes of the file system with the data directory."""
+
+    @property
+    def held(self) -> Callable[[], Mapping[str, Held]]:
+        """Returns what each topic of the cluster keeps beyond its retention."""
 
     def replica_sizes(self) -> Iterable[ReplicaSize]: ...
 

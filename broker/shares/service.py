@@ -25,15 +25,6 @@ from broker.shares.table import QueueTable
 from wal.entry import GroupId
 
 
-class _Keeper(Keeper):
-    """Also keeps the letters of a partition that has no book yet."""
-
-    letters: LetterRequests
-
-    def allowed(self, partition: Partition, offset: int) -> int:
-        return min(offset, partition.log_start_offset) if self.letters.awaits_book(partition) else super().allowed(partition, offset)
-
-
 class ShareService:
     def __init__(
         self,
@@ -53,8 +44,7 @@ class ShareService:
         freshness = Freshness(controller, tasks)
         self.table = QueueTable(context, partitions, DeadLetters(context, partitions, controller, peers, tasks, freshness).add)
         self.letters = LetterRequests(context, self.table, coordinators, peers)
-        self.keeper = _Keeper(context, freshness, coordinators, peers, tasks)
-        self.keeper.letters = self.letters
+        self.keeper = Keeper(context, freshness, coordinators, peers, tasks, self.letters.awaits_book)
         self.sessions = Sessions(context, self.table)
         self.starter = Starter(context, coordinators, peers, tasks, freshness)
         self.positions = Positions(self.table, find, peers)

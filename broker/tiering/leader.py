@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -14,11 +15,12 @@ from broker.partition.partition import Partition
 from broker.partition.state import encode_command
 from broker.partition.tier_state import TierState
 from broker.remote.requests import TRANSFERS
-from broker.remote.spans import Span
+from broker.remote.spans import Span, generation_of, thinned_name, thinning_of
 from broker.remote.store import Store
 from broker.tiering.cache import SpanCache
-from broker.tiering.expiry import expired_offset, orphans
+from broker.tiering.expiry import expired_offset, live_bytes, orphans
 from broker.tiering.objects import object_name, pack_index, pack_records, parse_name
+from broker.tiering.thinning import TreeThinner, replaced
 from chronik._base.errors import check
 from wal.entry import Entry
 
@@ -50,6 +52,10 @@ class TierLeader:
         self.next_expiry: tuple[int, object] = 0, None  # the time, unless these settings change before it
         self._expiry: tuple[object, int, int] = None, 0, 0
         self.next_sweep: tuple[int, int] | None = None  # the time, and the log start when it was planned
+        self.next_collection: tuple[int, Sequence[Span]] | None = None  # the time, and the spans when it was planned
+        self.collected_generation = 0
+        self._thinned: object = None  # `_thinning_inputs` when nothing was due
+        self._expired_bytes: tuple[object, int] = None, 0
 
     @property
     def leads(self) -> bool:
@@ -100,15 +106,21 @@ class TierLeader:
             offset, left_bytes = reached, left_bytes - sum(entry.size + ENTRY_BYTES for entry in job.entries)
         return entries, min(offset, end)
 
-    async def upload(self, end: int, now_ms: int) -> None:
-        """Add one object with the next records before `end`."""
+    @contextmanager
+    def _object_memory(self) -> Iterator[int]:
+        """Yields the size that an object may have."""
         size_bytes = min(self._limits.object_bytes, self._store.memory.limit_bytes // 64)
         account = self._store.memory.account(TRANSFERS)
         account.add(2 * size_bytes)
         try:
-            await self._upload(end, size_bytes, now_ms)
+            yield size_bytes
         finally:
             account.add(-2 * size_bytes)
+
+    async def upload(self, end: int, now_ms: int) -> None:
+        """Add one object with the next records before `end`."""
+        with self._object_memory() as size_bytes:
+            await self._upload(end, size_bytes, now_ms)
 
     async def _upload(self, end: int, size_bytes: int, now_ms: int) -> None:
         partition, store, before = self.partition, self._store, self.partition.tier
@@ -125,10 +137,52 @@ class TierLeader:
         fanout = self._limits.fanout
         while len(spans) >= fanout and spans[-fanout].level == span.level:
             name = object_name(folder, spans[-fanout].first_offset, end, span.level + 1, self._new_id())
+            name = thinned_name(name, generation_of(spans[-fanout:]), 0)
             span, data = pack_index(spans[-fanout:], store.url, name)
             await store.put(name, data)
             spans[-fanout:] = [span]
         await self._commit_spans(before, spans, end_offset=end)
+
+    def _thinning_inputs(self) -> tuple[int, int]:
+        kept = self.partition.kept
+        return kept.version, min(kept.end_offset, self.partition.tier.end_offset)
+
+    @property
+    def may_need_thinning(self) -> bool:
+        return self.partition.kept.end_offset > self.partition.log_start_offset and self._thinned != self._thinning_inputs()
+
+    async def thin(self) -> None:
+        """Replace some objects by one without the batches that the partition no longer keeps."""
+        partition = self.partition
+        before = partition.tier
+        inputs = self._thinning_inputs()
+        thinner = TreeThinner(self._store, self._cache, self._folder, self._new_id, partition.kept, before.version + 1)
+        with self._object_memory() as size_bytes:
+            spans = await thinner.thin(before.spans, partition.log_start_offset, size_bytes)
+        if spans is None:
+            self._thinned = inputs
+        else:
+            await self._commit_spans(before, spans)
+
+    async def collect(self, tree: Sequence[Span]) -> None:
+        """Delete the objects that thinning had replaced when the partition had the spans `tree`."""
+        store = self._store
+        expired = range(self.partition.log_start_offset, self.partition.kept.end_offset)
+        for partition_folder in await self._partition_folders():
+            for folder in await store.folders(partition_folder):
+                await store.delete(await replaced(self._cache, await store.names(folder), tree, expired))
+        self.collected_generation = generation_of(tree)
+
+    async def bytes_below(self, offset: int) -> int:
+        """The size of the records below `offset` that have left the disks. It is remembered, as in `expired_offset`."""
+        spans = self.partition.tier.spans
+        start = self.partition.log_start_offset
+        end = min(offset, self.partition.local_start_offset)
+        if end <= start:
+            return 0
+        if self._expired_bytes[0] != (spans, start, end):
+            self._expired_bytes = (spans, start, end), await live_bytes(self._cache, spans, start) - await live_bytes(self._cache, spans, end)
+        return self._expired_bytes[1]
 
     async def release(self, offset: int) -> None:
         """Let all replicas delete their files below `offset`."""
@@ -153,8 +207,14 @@ class TierLeader:
         """Only the last two folders can have any, because this also runs when a folder is full."""
         store, tier, start, last = self._store, self.partition.tier, self.partition.log_start_offset, self.folder_number
         names = [name for number in range(max(last - 1, 0), last + 1) for name in await store.names(self._folder_at(number))]
-        await store.delete(await orphans(self._cache, names, tier, start))
+        found = await orphans(self._cache, names, tier, start)
+        await store.delete([name for name in found if not self._is_left_to_collect(name)])
         self.may_have_orphans, self.checked_folder = False, last
+
+    def _is_left_to_collect(self, name: str) -> bool:
+        """Thinning also makes objects overlap. A backup may need the older one, and a later leader the newer one."""
+        _, first_offset, _ = parse_name(name) or (0, 0, 0)
+        return first_offset < self.partition.kept.end_offset or thinning_of(name).generation > 0
 
     async def sweep(self, offset: int) -> bool:
         """Delete some objects below `offset`, which is not above the log start. Return whether none is left."""

@@ -14,12 +14,13 @@ from broker.partition.tier_state import Block
 from broker.partition.transactions import AbortedIndex
 from broker.remote.bucket import BucketError
 from broker.remote.spans import Span, unpack_index
+from chronik._kafka.records.builder import gap_batch
 from chronik._kafka.records.contents import timed_batches
 from wal.entry import Buffer, Entry, EntryKind
 
 _MAGIC = b"CHT1"
 _TRAILER = struct.Struct("<II4s")
-_NAME = re.compile(r".*/(\d{20})-(\d{20})-(\d+)-[0-9a-f]{32}")
+_NAME = re.compile(r".*/(\d{20})-(\d{20})-(\d+)-[0-9a-f]{32}(-\d+-\d+)?")
 
 
 def object_name(folder: str, first_offset: int, end_offset: int, level: int, unique: bytes) -> str:
@@ -51,7 +52,7 @@ def _blocks(entries: Sequence[Entry], start: int, end: int, block_bytes: int) ->
                 raise BucketError(f"the local log has no batch at offset {offset}")
     if offset != end:
         raise BucketError(f"the local log has returned records up to offset {offset}, expected {end}")
-    yield start, end, chunks
+    yield start, end, chunks if size else [gap_batch(end - 1, end - 1)]  # an empty block would stand for lost records
 
 
 def pack_records(

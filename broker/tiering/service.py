@@ -20,6 +20,7 @@ from broker.remote.bucket import BucketError, RefusedDeletion, is_directory
 from broker.remote.ownership import NotOwner
 from broker.remote.pins import Pins
 from broker.remote.requests import FAILING
+from broker.remote.spans import generation_of
 from broker.remote.store import Store
 from broker.replicas.retention import Queues
 from broker.tiering.cache import SpanCache
@@ -181,7 +182,10 @@ class Tiering:
         self._watch_backlog(leader, end, now_ms)
         if leader.next_sweep is None and partition.tier.spans and partition.log_start_offset > partition.tier.swept_offset:
             leader.next_sweep = now_ms + partition.config.file_delete_delay_ms + context.pins.grace_ms, partition.log_start_offset
+        if leader.next_collection is None and partition.kept.version and generation_of(partition.tier.spans) > leader.collected_generation:
+            leader.next_collection = now_ms + partition.config.file_delete_delay_ms + context.pins.grace_ms, partition.tier.spans
         due = end or group in self.failures or self._expiry_is_due(leader) or self._sweep_is_due(leader)
+        due = due or self._thinning_is_due(leader) or self._collection_is_due(leader)
         if due and group not in self._queued and now_ms >= leader.retry_ms:
             self._queued.add(group)
             self._queue.append(leader)
@@ -268,7 +272,7 @@ class Tiering:
     async def _step(self, leader: TierLeader) -> bool:
         """Return whether more is to be done. No part may keep the others from running, because each of them frees space."""
         failure = None
-        for part in (self._upload, self._expire, self._sweep):
+        for part in (self._upload, self._expire, self._sweep, self._thin, self._collect):
             try:
                 await part(leader)
             except RefusedDeletion as error:  # uploads go on at full speed
@@ -278,7 +282,7 @@ class Tiering:
                 failure = failure or error
         if failure is not None:
             raise failure
-        return self._sweep_is_due(leader) or bool(self._waiting_end(leader.partition, leader.partition.segments()))
+        return self._sweep_is_due(leader) or self._thinning_is_due(leader) or bool(self._waiting_end(leader.partition, leader.partition.segments()))
 
     async def _upload(self, leader: TierLeader) -> None:
         partition = leader.partition
@@ -305,11 +309,35 @@ class Tiering:
         offset, later = partition.local_start_offset, (context.clock.now_ms() + context.check_interval_ms, config)
         if config.tiered or not config.delete_on_disable:
             offset = await leader.expired_offset(context.passed_ms()) if config.deletes else 0
+        tiered_bytes = await leader.bytes_below(offset) if config.tiered or not config.delete_on_disable else 0
+        if partition.config is config:
+            context.queues.note_expired(partition, offset, tiered_bytes)
         if offset <= partition.log_start_offset:
             leader.next_expiry = later
         elif partition.config is config and (offset := context.queues.allowed(partition, offset)) > partition.log_start_offset:
             leader.next_expiry = later
             partition.advance_log_start(offset, partial(_log_deletion, partition))
+
+    def _thinning_is_due(self, leader: TierLeader) -> bool:
+        return leader.may_need_thinning and not self.obstacle(leader.partition.config) and not self.context.pins.logs_pinned
+
+    async def _thin(self, leader: TierLeader) -> None:
+        if self._thinning_is_due(leader):
+            await leader.thin()
+
+    def _collection_is_due(self, leader: TierLeader) -> bool:
+        return self._may_delete(leader) and leader.next_collection is not None and self.context.clock.now_ms() >= leader.next_collection[0]
+
+    async def _collect(self, leader: TierLeader) -> None:
+        if leader.next_collection is None or not self._collection_is_due(leader):
+            return
+        _, planned = leader.next_collection
+        tree = await self.context.pins.oldest_tree(leader.partition.group_id, planned)
+        if generation_of(tree) > leader.collected_generation:
+            await leader.collect(tree)
+            leader.next_collection = None
+        else:
+            leader.next_collection = self.context.clock.now_ms() + max(self.context.pins.grace_ms, self.store.limits.pins_fresh_ms), planned
 
     def _may_delete(self, leader: TierLeader) -> bool:
         return bool(self.store.url) and self.context.clock.now_ms() >= leader.deletion_retry_ms

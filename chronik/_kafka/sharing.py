@@ -8,6 +8,8 @@ from typing import NamedTuple
 OPEN, CLOSE = 0, -1
 """The epochs that open and close a share session."""
 EPOCH_MAX = 2**31 - 1
+UNREAD_MS = 100 * 365 * 86_400_000
+"""As its retention.ms, this marks a topic that keeps everything until a group reads it."""
 
 RECORD_LIMIT = 1
 """The acquire mode that fills `max_records`. Mode 0 prefers to end with a whole batch. Neither exceeds it."""

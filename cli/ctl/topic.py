@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from chronik._command.hints import as_typed
+from chronik._values.size import size_text
 from cli.ctl import complete
 from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, Session, command, pairs, usage
 from cli.ctl.config import warn_of_unknown
@@ -68,11 +69,14 @@ def describe(session: Session, name: Name) -> Answer:
         rows = topics.partition_rows(client, topic)
         data["partitions"] = rows
         data["config"] = {row["name"]: row["value"] for row in topics.settings(client, "topic", name) if row["source"] == "topic"}
+        data |= topics.held(client, name)
         data["groups"], silent = groups.of_topic(client, name, [row["partition"] for row in rows])
     config = ", ".join(f"{key}={value}" for key, value in data["config"].items())
+    held = f"It keeps {size_text(data['held_bytes'])} beyond its retention, for {' and for '.join(data['held_for'])}."
     text = [
         f"Topic {name}: {counted(len(rows), 'partition')}, {counted(data['replicas'], 'replica')}",
         f"Changed settings: {config or 'none'}",
+        *([held] if data["held_for"] else []),
         "",
         *table(rows, PARTITIONS),
     ]

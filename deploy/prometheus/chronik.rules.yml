@@ -176,6 +176,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
           runbook: docs/operations/disk-full.md
+      - alert: ChronikRetentionHeld
+        expr: sum by (topic) (chronik_retention_held_bytes) > scalar(min(chronik_disk_free_bytes)) / 10
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Topic {{ $labels.topic }} keeps {{ $value | humanize1024 }}B beyond its retention; `kraft-ctl topic describe` says for whom"
+          runbook: docs/operations/queues.md
       - alert: ChronikSlowDisk
         expr: instance:chronik_wal_fsync_latency_seconds:p99_5m > 0.1
         for: 5m

@@ -22,6 +22,7 @@ from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
 from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
 from tests.simulation.queues.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS
+from tests.simulation.queues.thinning_mutants import THINNING_MUTANTS, TIERED_JOB_MUTANTS
 from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
 from tests.simulation.remote.restore_mutants import REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
@@ -42,6 +43,8 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "mirrors": MIRROR_MUTANTS,
     "tiering": TIERING_MUTANTS,
     "backup": BACKUP_MUTANTS,
+    "thinning": THINNING_MUTANTS,
+    "tiered_jobs": TIERED_JOB_MUTANTS,
     "history": HISTORY_MUTANTS,
     "restores": RESTORE_MUTANTS,
     "replacements": REPLACEMENT_MUTANTS,

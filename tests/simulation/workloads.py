@@ -23,6 +23,7 @@ from tests.simulation.queues.cluster import QueueCluster
 from tests.simulation.queues.letters import LetterCluster
 from tests.simulation.queues.operators import OperatedCluster
 from tests.simulation.queues.order import OrderedCluster
+from tests.simulation.queues.thinning import ThinnedCluster, TieredJobs
 from tests.simulation.remote.backup import Backup
 from tests.simulation.remote.history import History
 from tests.simulation.remote.replacements import Replacements
@@ -59,6 +60,8 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "mirrors": Mirroring,
     "tiering": Tiering,
     "backup": Backup,
+    "thinning": ThinnedCluster,
+    "tiered_jobs": TieredJobs,
     "history": History,
     "restores": TopicRestores,
     "replacements": Replacements,

@@ -330,7 +330,7 @@ def test_the_pins_of_a_cluster_without_backups_end_with_the_longest_backup_keep(
     clock.now_ms += 999
     assert reader.read(pinning.bucket).offsets == {A: 10, B: 5}
     clock.now_ms += 1
-    assert reader.read(pinning.bucket) == ({}, False, frozenset())
+    assert reader.read(pinning.bucket) == ({}, False, frozenset(), {})
 
 
 def test_a_check_samples_the_checksums_in_turn(world):

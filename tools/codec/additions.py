@@ -172,10 +172,16 @@ def _any_order(request: StructSchema, response: StructSchema) -> Roots:
     return replace(request, fields=(*request.fields, any_order)), replace(response, fields=(*response.fields, any_order))
 
 
+def _held_bytes(request: StructSchema, response: StructSchema) -> Roots:
+    request = _after(request, "include_documentation", _own(_field("include_held", "bool", 4)))
+    return request, _after(response, "results.configs", _own(_field("held_bytes", "int64", 4)), _own(_field("held_for", "string", 4, array=True), 1))
+
+
 _OWN_FIELDS = {
     "ApiVersionsRequest": _any_order,
     "CreateTopicsRequest": _safe_replicas,
     "AlterShareGroupOffsetsRequest": _job_changes,
+    "DescribeConfigsRequest": _held_bytes,
     "DescribeShareGroupOffsetsRequest": _job_queries,
     "ShareAcknowledgeRequest": _notes,
     "ShareFetchRequest": _share_fetch,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from broker.metadata.planning.reconciler import TransferLeader
 from broker.node.administration.quorum import Quorum
@@ -11,15 +11,17 @@ from broker.replicas.group_views import alive_nodes
 from broker.replicas.leadership import Leadership
 from broker.replicas.table import Replicas
 from broker.serving.broker import QuorumStatus, ReplicaSize
+from broker.shares.held import Held
 from wal.entry import META_GROUP, GroupId
 
 
 class Administration:
     """Implements `broker.serving.broker.Administration`. Loop thread only."""
 
-    __slots__ = ("_leadership", "_quorum", "_replicas", "log_dir")
+    __slots__ = ("_leadership", "_quorum", "_replicas", "held", "log_dir")
 
-    def __init__(self, log_dir: str, replicas: Replicas, leadership: Leadership, quorum: Quorum) -> None:
+    def __init__(self, log_dir: str, replicas: Replicas, leadership: Leadership, quorum: Quorum, held: Callable[[], Mapping[str, Held]]) -> None:
+        self.held = held
         self.log_dir = log_dir
         self._replicas = replicas
         self._leadership = leadership

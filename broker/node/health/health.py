@@ -15,6 +15,7 @@ from broker.node.health.certificate_watch import CertificateWatch
 from broker.node.health.differences import NOTICE, Differences
 from broker.node.health.disk_forecast import DiskForecast
 from broker.node.health.disk_watch import DiskWatch
+from broker.node.health.held import held_notices
 from broker.node.health.mirrors import mirror_problems
 from broker.node.health.near_limits import cluster_uses, near_limits, node_uses
 from broker.node.health.neighbours import Follower, Neighbours, NodeReport
@@ -43,6 +44,7 @@ from broker.replicas import slow_cpu
 from broker.replicas.group_views import CATCH_UP_ENTRIES, alive_nodes
 from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
+from broker.shares.held import Held, by_topic
 from broker.version import VERSION
 from raft.core.core import Role
 from raft.core.replica_id import node_of
@@ -147,6 +149,7 @@ class Health:
             tuple(self.local_tasks.states.values()),
             bound_kafka_port=base.config.kafka_port,
             restores=self._own_restores(),
+            held=self._own_held(),
         )
 
     def task_notes(self) -> Mapping[int, str]:
@@ -167,6 +170,15 @@ class Health:
         member = self._progress.member
         return dict(member.restores.standings) if member is not None else {}
 
+    def held(self) -> Mapping[str, Held]:
+        """What each topic keeps beyond its retention, from the leaders that respond."""
+        reported = [held for received in self.neighbours.reports().values() for held in received.report.held]
+        return by_topic([*self._own_held(), *reported])
+
+    def _own_held(self) -> tuple[Held, ...]:
+        member = self._progress.member
+        return tuple(member.shares.keeper.held.values()) if member is not None else ()
+
     def tasks_of_nodes(self) -> list[TaskState]:
         """The tasks of this node and of the others that respond, the oldest first."""
         reported = [task for received in self.neighbours.reports().values() for task in received.report.tasks]
@@ -186,7 +198,7 @@ class Health:
             text = "nothing is deleted by age, because the clocks of a majority of the machines cannot be read"
             action = "start the missing nodes, or remove those that stay away; retention.bytes still acts (docs/operations/differing-nodes.md)"
             found.append(Problem("age_unknown", NOTICE, text, action))
-        return found
+        return [*found, *held_notices(self.held().values())]
 
     def short_of_disk(self) -> set[int]:
         """The brokers whose disks are full or nearly full."""

@@ -23,6 +23,7 @@ from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Retention
 from broker.replicas.scrubbing import Scrubbing
+from broker.shares.held import Held
 from broker.tiering.inspection import tier_families
 from raft.core.core import Role
 from raft.group import RaftGroup
@@ -57,6 +58,7 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
     yield from _node(base, progress, health)
     if member is not None:
         yield from _logs(member.retention)
+        yield from _held(member.shares.keeper.held)
         yield from _compactions(member.cleaning.topics)
         yield from _copies(list(member.copying.copies()))
         yield from mirror_families(member.mirrors.running)
@@ -129,6 +131,11 @@ def _logs(retention: Retention) -> Iterator[Family]:
     yield _by_topic("chronik_retention_last_deletion_timestamp_seconds", GAUGE, "When retention last deleted records.", times)
     dirty = {topic: logs.dirty_ratio for topic, logs in topics.items() if logs.dirty_ratio >= 0}
     yield _by_topic("chronik_compaction_dirty_ratio", GAUGE, "Largest share of one log's sealed segments that was never compacted.", dirty)
+
+
+def _held(topics: Mapping[str, Held]) -> Iterator[Family]:
+    text = "Bytes on the disk that are kept beyond their retention, for jobs or dead letters (reported by leaders)."
+    yield _by_topic("chronik_retention_held_bytes", GAUGE, text, {topic: held.disk_bytes for topic, held in topics.items()})
 
 
 def _compactions(topics: Mapping[str, Compacted]) -> Iterator[Family]:

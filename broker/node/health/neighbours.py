@@ -15,6 +15,7 @@ from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.node.health.problems import Problem
 from broker.node.parts.local_tasks import TaskState
+from broker.shares.held import Held
 from raft.api import Clock
 
 METHOD_REPORT = "node.report"
@@ -52,6 +53,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     tasks: tuple[TaskState, ...] = ()
     bound_kafka_port: int = 0  # `__meta` has only the advertised one
     restores: dict[int, tuple[int, str]] = {}  # only from the leader of `__meta`: see `TopicRestores.standings`
+    held: tuple[Held, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

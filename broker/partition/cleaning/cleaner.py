@@ -1,4 +1,4 @@
-"""Runs one compaction of one replica's log, in small steps with pauses, so that clients notice little of it.
+"""Runs one compaction or thinning of one replica's log, in small steps with pauses, so that clients notice little of it.
 
 A large log is compacted by another process (`broker.partition.cleaning.remote`). Each new segment replaces the old ones as soon as it is on disk. A
 pass that fails can simply be repeated.
@@ -78,6 +78,7 @@ class LogCleaner:
         "_work",
         "removed_bytes",
         "skipped",
+        "thins",
     )
 
     def __init__(
@@ -86,7 +87,8 @@ class LogCleaner:
         """`now_ms`: wall clock. `start_helper` starts a process for the work; None where that is not possible. `shared`: other brokers have a
         replica, even if it is no member of the group now."""
         segments = partition.group.log.segments()
-        self._segments: Sequence[SegmentSummary] = segments[: scope.segments]
+        self._segments: Sequence[SegmentSummary] = segments[scope.thins_from : scope.segments]
+        self.thins = scope.thins_from is not None
         self._stop_index = segments[scope.segments].first_index
         self._partition = partition
         self._name = f"{partition.topic}-{partition.index}"
@@ -98,7 +100,7 @@ class LogCleaner:
         self._job: RewriteJob | None = None
         self._start_offset = self._end_offset = scope.start_offset
         self._now_ms = now_ms
-        self._alone = not shared and self._is_alone()
+        self._alone = not self.thins and not shared and self._is_alone()
         plan = self._plan(limits, now_ms)
         self._scan_offset = plan.scan_offset
         self._work: Work
@@ -111,10 +113,12 @@ class LogCleaner:
     def _plan(self, limits: Limits, now_ms: int) -> Plan:
         end_offset = self._segments[-1].end_offset
         producers = self._partition.producers
+        active = {producer_id: frozenset(batch.base_offset for batch in entry.batches) for producer_id, entry in producers.applied.items()}
+        if self.thins:
+            return Plan(0, end_offset, producers=active, shares_below=self._partition.shares.whole_number, thins_to=self._partition.kept)
         removable = removable_below(self._segments, self._partition.config, now_ms)
         if not self._alone:
             removable = min(removable, limits.removable_below)
-        active = {producer_id: frozenset(batch.base_offset for batch in entry.batches) for producer_id, entry in producers.applied.items()}
         aborted = producers.transactions.aborted.ranges(end_offset)
         return Plan(
             self._start_offset, end_offset, removable, active, aborted, not self._alone, self._partition.shares.whole_number, limits.kept_from
@@ -174,6 +178,10 @@ class LogCleaner:
 
     def _scanned(self) -> None:
         self._end_offset = end_offset = self._work.scanned()
+        if self.thins:
+            self._groups = [(self._segments[0].first_index, self._stop_index, False)]  # a later compaction must still read their keys
+            self._rewrite_next()
+            return
         stops = [*(segment.first_index for segment in self._segments[1:]), self._stop_index]
         at = 0
         for count in groups_of(self._segments, end_offset, self._partition.config, self._now_ms):

@@ -23,6 +23,7 @@ import crc32c
 
 from broker.partition.cleaning.scan import select_records
 from broker.partition.cleaning.table import RECORDS_PER_STEP, KeyTable
+from broker.partition.kept import Kept
 from chronik._kafka.records.batch import (
     CODEC_MASK,
     CONTROL_BIT,
@@ -56,7 +57,7 @@ class Plan(NamedTuple):
     `removable_below`: tombstones and markers below this offset may go, because delete.retention.ms has passed and no replica has older values.
     `producers`: the active producers with the base offsets of the batches by which they are known. `aborted`: (producer id, first offset, offset of
     the marker) of the aborted transactions. `shared`: there are other replicas. `shares_below`: commands of share groups with a lower number
-    may go. `kept_from`: tombstones from this offset on stay, whatever their age.
+    may go. `kept_from`: tombstones from this offset on stay, whatever their age. `thins_to`: the pass goes by these offsets, not by keys.
     """
 
     start_offset: int
@@ -67,6 +68,7 @@ class Plan(NamedTuple):
     shared: bool = False
     shares_below: int = 0
     kept_from: int | None = None
+    thins_to: Kept | None = None
 
     @property
     def scan_offset(self) -> int:
@@ -127,7 +129,7 @@ class Compaction:
         """
         table, end_offset = self.table, self._plan.end_offset
         try:
-            for batch in _batches(payload, base_offset):
+            for batch in batches_of(payload, base_offset):
                 if batch.last_offset >= end_offset:
                     return False
                 if batch.attributes & CONTROL_BIT:
@@ -160,7 +162,7 @@ class Compaction:
             if base_offset in self._unreadable:
                 raise ValueError("its keys are unknown")
             view = memoryview(payload)
-            for batch in _batches(payload, base_offset):
+            for batch in batches_of(payload, base_offset):
                 piece = self._clean_batch(view, batch)
                 if piece is None:
                     pieces.append(view[batch.start : batch.end])
@@ -196,7 +198,7 @@ class Compaction:
         # No record is left.
         if batch.base_offset not in self._plan.producers.get(producer_id, ()):
             return _NOTHING
-        return _empty(payload, batch) if batch.record_count else None
+        return emptied(payload, batch) if batch.record_count else None
 
     def _clean_marker(self, batch: Batch) -> Buffer | None:
         """The module docstring has the rules."""
@@ -259,7 +261,7 @@ class _Ranges:
         return place >= 0 and offset < found[1][place]
 
 
-def _batches(payload: Buffer, expected: int) -> Iterator[Batch]:
+def batches_of(payload: Buffer, expected: int) -> Iterator[Batch]:
     """Yield the batches of an entry, whose offsets begin with `expected`. Raises ValueError if they are damaged."""
     position, size = 0, len(payload)
     while position < size:
@@ -282,7 +284,7 @@ def _rebuild(payload: memoryview, batch: Batch, records: bytes, count: int, max_
     return _sealed(fields, compress(batch.attributes & CODEC_MASK, records))
 
 
-def _empty(payload: memoryview, batch: Batch) -> bytearray:
+def emptied(payload: memoryview, batch: Batch) -> bytearray:
     """Return the batch without records. Its header keeps offsets, producer, sequence and largest timestamp."""
     fields = list(HEADER.unpack_from(payload, batch.start))
     fields[_ATTRIBUTES] = batch.attributes & ~CODEC_MASK

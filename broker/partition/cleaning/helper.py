@@ -15,7 +15,7 @@ import msgspec
 
 from broker.io.helper import frame, receive
 from broker.partition.cleaning.compaction import Plan
-from broker.partition.cleaning.work import SegmentCleaner, Steps
+from broker.partition.cleaning.work import SegmentCleaner, SegmentThinner, Steps, cleaner_for
 from chronik._base.errors import DamageError, DiskFullError, InvariantError, TemporaryError
 from chronik._kafka.records.reader import newest_timestamp
 from wal.filesystem import FileSystem
@@ -82,7 +82,7 @@ class Helper:
         self._fs = fs
         self._working = working
         self._warnings: list[str] = []
-        self._cleaner: SegmentCleaner | None = None
+        self._cleaner: SegmentCleaner | SegmentThinner | None = None
         self._pause_s = 0.0
 
     def answer(self, message: bytes) -> bytes:
@@ -107,7 +107,7 @@ class Helper:
     def _scan(self, request: Scan) -> Scanned:
         self._allow_rests(request.patience_s)
         self._pause_s = STEP_BYTES / request.bytes_per_second if request.bytes_per_second > 0 else 0.0
-        self._cleaner = cleaner = SegmentCleaner(request.plan, request.max_table_bytes, self._warnings.append)
+        self._cleaner = cleaner = cleaner_for(request.plan, request.max_table_bytes, self._warnings.append)
         order = msgspec.msgpack.decode(request.order, type=Order)
         self._run(ScanJob(order.files(self._fs, newest_timestamp), order.infos, cleaner.visit))
         return Scanned(cleaner.scanned(request.end_offset), list(self._warnings))

@@ -31,11 +31,15 @@ class Segment(Protocol):
 
 
 class Scope(NamedTuple):
-    """The first `segments` segments can be compacted; those from `start_offset` on have new records. The log with the largest `urgency` is next."""
+    """The first `segments` segments can be compacted; those from `start_offset` on have new records. The log with the largest `urgency` is next.
+
+    `thins_from`: instead, those from this position on are thinned, and become one.
+    """
 
     segments: int
     start_offset: int
     urgency: float
+    thins_from: int | None = None
 
 
 def scope_of(

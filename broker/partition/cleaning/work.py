@@ -10,9 +10,11 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from broker.partition.cleaning.compaction import CleaningError, Compaction, Plan
+from broker.partition.cleaning.thinning import Thinning
+from broker.partition.kept import Kept
 from broker.partition.observer import split_state
 from broker.partition.shares import decode_share_command
-from broker.partition.state import decode_state
+from broker.partition.state import decode_kept, decode_state
 from wal.api import GroupLog, RewriteJob
 from wal.entry import Buffer
 
@@ -93,12 +95,49 @@ class SegmentCleaner:
             return payload
 
     def is_outdated(self, command: Buffer) -> bool:
-        found = decode_share_command(command)
-        return found is not None and found.number < self._shares_below
+        return _is_share_command_below(command, self._shares_below)
 
     def settled(self) -> list[int]:
         found, self.compaction.settled = self.compaction.settled, []
         return found
+
+
+class SegmentThinner:
+    """Takes the place of `SegmentCleaner` in a pass that thins. A damaged batch ends the pass."""
+
+    def __init__(self, plan: Plan, kept: Kept) -> None:
+        self._thinning = Thinning(kept, plan.producers)
+        self._shares_below = plan.shares_below
+        self._version = kept.version
+
+    def visit(self, base_offset: int, record_count: int, payload: Buffer) -> bool:
+        self._thinning.collect(payload)
+        return True
+
+    def scanned(self, end_offset: int) -> int:
+        return end_offset
+
+    def begin(self, state: bytes) -> None:
+        """Any transaction counts as open at the start."""
+
+    def payload(self, base_offset: int, payload: Buffer) -> Buffer:
+        return self._thinning.clean(payload)
+
+    def is_outdated(self, command: Buffer) -> bool:
+        kept = decode_kept(command)
+        return _is_share_command_below(command, self._shares_below) if kept is None else kept.version < self._version
+
+    def settled(self) -> list[int]:
+        return []
+
+
+def _is_share_command_below(command: Buffer, number: int) -> bool:
+    found = decode_share_command(command)
+    return found is not None and found.number < number
+
+
+def cleaner_for(plan: Plan, max_table_bytes: int, warn: Callable[[str], None]) -> SegmentCleaner | SegmentThinner:
+    return SegmentCleaner(plan, max_table_bytes, warn) if plan.thins_to is None else SegmentThinner(plan, plan.thins_to)
 
 
 class LocalWork:
@@ -107,7 +146,7 @@ class LocalWork:
     __slots__ = ("_cleaner", "_end_offset", "pause_ms")
 
     def __init__(self, plan: Plan, max_table_bytes: int, pause_ms: int, warn: Callable[[str], None]) -> None:
-        self._cleaner = SegmentCleaner(plan, max_table_bytes, warn)
+        self._cleaner = cleaner_for(plan, max_table_bytes, warn)
         self._end_offset = 0
         self.pause_ms = pause_ms
 

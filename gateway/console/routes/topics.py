@@ -84,7 +84,8 @@ def describe(visit: Reading, topic: Name) -> Response:
         log, leader = logs.get(one.partition_index), one.leader_id if one.leader_id >= 0 else None
         row = {"partition": one.partition_index, "leader": leader, "replicas": one.replica_nodes, "isr": one.isr_nodes}
         rows.append(row | (log._asdict() if log else {}))
-    return answer({**topics.summary(found), **_totals(logs.values()), "rows": rows, "may": visit.rights(Resource.TOPIC, topic)})
+    held = visit.node.ask("held", topic=topic)
+    return answer({**topics.summary(found), **_totals(logs.values()), "rows": rows, "held": held, "may": visit.rights(Resource.TOPIC, topic)})
 
 
 @routes.post("/topics/create")

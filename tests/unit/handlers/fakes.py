@@ -330,6 +330,9 @@ class FakeAdministration:
         if not self.stuck:
             self._broker.leaders.known[group] = (target, 4)
 
+    def held(self) -> dict:
+        return {}
+
     def disk_bytes(self) -> tuple[int, int]:
         return 1000, 400
 

@@ -224,6 +224,12 @@ def test_compare(ours, compacted, expected):
     assert (result.records, result.compacted, result.difference) == expected
 
 
+def test_a_batch_that_the_source_has_thinned_out_is_no_difference():
+    result = Comparison(0, 3)
+    compare_batches(batch(0) + batch(2), batch(0) + batch(1) + batch(2), False, result)
+    assert (result.records, result.compacted, result.difference) == (2, 1, "")
+
+
 def test_release_0_2_reads_the_state():
     """It knows these fields, and skips the later ones."""
     numbers = ("phase", "start_offset", "epoch", "epoch_offset", "earlier_epoch", "earlier_end", "complete_ms")

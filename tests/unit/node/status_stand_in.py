@@ -22,6 +22,7 @@ from broker.replicas.copying import Copy
 from broker.replicas.retention import Deleted, TopicLogs
 from broker.settings import broker_settings
 from broker.settings.live import LiveSettings
+from broker.shares.held import Held
 from broker.shares.jobs import Jobs
 from raft.api import ReplicaStatus
 from raft.core.core import Role
@@ -149,6 +150,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
         "consumer_lag": watch,
         "shares": SimpleNamespace(sessions=(), context=SimpleNamespace(counts=Counter()), table=SimpleNamespace(queues=lambda: [queue])),
     }
+    parts["shares"].keeper = SimpleNamespace(held={"jobs": Held("jobs", 700, 600, ["open letters"])})
     idle = SimpleNamespace(leading=list)
     parts |= {"coordination": SimpleNamespace(groups=idle), "transactions": SimpleNamespace(service=SimpleNamespace(coordinators=idle))}
     node.progress.member = SimpleNamespace(meta_group=group, meta=meta, driver=driver, memory_parts=lambda: {"log cache": (3, 8)}, **parts)

@@ -23,7 +23,7 @@ export type Task = {
   seconds_left: number | null;
   message: string;
 };
-type Problem = { severity: string; reason: string; action: string };
+type Problem = { code: string; severity: string; reason: string; action: string };
 type Service = { service: string; protocol: string; addresses: string[] };
 type Cluster = {
   services: Service[];
@@ -120,7 +120,7 @@ export function Overview() {
             )) ?? <Notice tone="good" title="The cluster is healthy" />}
             {health.notices?.map((notice) => (
               <Notice key={notice.reason} tone="accent" title={notice.reason}>
-                Unless the nodes are being changed one by one: {notice.action}
+                {notice.code === "retention_held" ? "To free the space" : "Unless the nodes are being changed one by one"}: {notice.action}
               </Notice>
             ))}
             <Stats

@@ -8,7 +8,7 @@ import { type Rights, useSession } from "../session";
 import { firstRows } from "../sql/names";
 import { Action, Input, type Values } from "../ui/forms";
 import { Badge, Card, Page, Stats, Tabs } from "../ui/layout";
-import { Load } from "../ui/states";
+import { Load, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
 import { GroupList } from "./groups";
 import { Settings } from "./settings";
@@ -23,7 +23,7 @@ type Partition = {
   end_offset?: Long;
   size_bytes?: number;
 };
-type Details = Summary & { rows: Partition[]; may: Rights };
+type Details = Summary & { rows: Partition[]; may: Rights; held: { size_bytes: number; holders: string[] } | null };
 
 export function Topic({ topic, tab }: { topic: string; tab: string }) {
   const details = useApi<Details>("topic", { topic }, 10_000);
@@ -49,6 +49,11 @@ export function Topic({ topic, tab }: { topic: string; tab: string }) {
                 Health: <TopicHealth {...found} />,
               }}
             />
+            {found.held && (
+              <Notice tone="accent" title={`${bytes(found.held.size_bytes)} are kept beyond the retention`}>
+                For {found.held.holders.join(" and for ")}.
+              </Notice>
+            )}
             <Tabs base={["topics", topic]} current={tab} titles={["Records", "Partitions", "Consumers", "Settings"]}>
               {found.may.includes("read") && <a href={withQuery(link("sql"), { query: firstRows(topic) })}>SQL</a>}
             </Tabs>

@@ -138,6 +138,19 @@ def settings(client: Client, kind: str, name: str) -> list[Row]:
     ]
 
 
+def held(client: Client, name: str) -> Row:
+    """The bytes that a topic keeps beyond its retention, and for whom. Only Chronik reports any, from 0.6.0 on."""
+    resource = describe_configs.DescribeConfigsResource(resource_type=RESOURCES["topic"], resource_name=name, configuration_keys=["retention.ms"])
+    request = describe_configs.DescribeConfigsRequest(resources=[resource], include_held=True)
+
+    def attempt() -> Row:
+        found = _connection(client, "topic", name).ask(request, describe_configs.DescribeConfigsResponse).results[0]
+        check(found.error_code, f"topic {name}", found.error_message)
+        return {"held_bytes": found.held_bytes, "held_for": list(found.held_for)}
+
+    return client.retry(attempt)
+
+
 def describe_settings(client: Client, kind: str, name: str, with_synonyms: bool = False) -> list[describe_configs.DescribeConfigsResourceResult]:
     """The settings as the broker describes them, by name."""
     resource = describe_configs.DescribeConfigsResource(

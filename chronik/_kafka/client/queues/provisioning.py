@@ -14,10 +14,10 @@ from chronik._kafka.client.errors import DENIED, RefusedError, check
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreatableTopicConfig
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
+from chronik._kafka.sharing import UNREAD_MS
 
 MESSAGE_BYTES_MAX = 16 << 20
-UNREAD_RETENTION_MS = str(100 * 365 * 86_400_000)
-"""Marks a topic that no group has read."""
+UNREAD_RETENTION_MS = str(UNREAD_MS)
 UNREAD = {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": UNREAD_RETENTION_MS}
 DEAD_LETTERS = UNREAD | {"retention.ms": "-1", "max.message.bytes": str(MESSAGE_BYTES_MAX + 4096), "errors.deadletterqueue.group.enable": "true"}
 _DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"

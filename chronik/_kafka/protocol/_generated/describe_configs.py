@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from struct import Struct
 
-from chronik._kafka.protocol.errors import bad_length, too_many, truncated
+from chronik._kafka.protocol.errors import bad_length, bad_tag, too_many, truncated
 from chronik._kafka.protocol.message import UNSET, Message, Structure
-from chronik._kafka.protocol.primitives import Buffer, read_compact_strings, read_string_length, read_strings, read_uvarint, skip_tagged_fields, write_compact_strings, write_strings, write_uvarint
+from chronik._kafka.protocol.primitives import Buffer, read_compact_strings, read_string_length, read_strings, read_uvarint, skip_tagged_fields, write_compact_strings, write_strings, write_tag, write_uvarint
 
 _new = object.__new__
 _ZERO_UUID = bytes(16)
 _S_t = Struct(">?")
 _S_tt = Struct(">??")
 _S_ttB = Struct(">??B")
-_S_ttx = Struct(">??x")
 _S_tbt = Struct(">?b?")
 _S_tbtB = Struct(">?b?B")
 _S_tbti = Struct(">?b?i")
@@ -27,6 +26,7 @@ _S_hh = Struct(">hh")
 _S_i = Struct(">i")
 _S_iB = Struct(">iB")
 _S_ii = Struct(">ii")
+_S_q = Struct(">q")
 
 
 class DescribeConfigsResource(Structure):
@@ -49,7 +49,7 @@ class DescribeConfigsResource(Structure):
 
 
 class DescribeConfigsRequest(Message):
-    __slots__ = ("resources", "include_synonyms", "include_documentation")
+    __slots__ = ("resources", "include_synonyms", "include_documentation", "include_held")
 
     api_key = 32
     min_version = 1
@@ -59,6 +59,7 @@ class DescribeConfigsRequest(Message):
     resources: list[DescribeConfigsResource]
     include_synonyms: bool
     include_documentation: bool
+    include_held: bool
 
     def __init__(
         self,
@@ -66,10 +67,12 @@ class DescribeConfigsRequest(Message):
         resources: list[DescribeConfigsResource] = UNSET,
         include_synonyms: bool = False,
         include_documentation: bool = False,
+        include_held: bool = False,
     ) -> None:
         self.resources = [] if resources is UNSET else resources
         self.include_synonyms = include_synonyms
         self.include_documentation = include_documentation
+        self.include_held = include_held
 
 
 class DescribeConfigsSynonym(Structure):
@@ -129,13 +132,15 @@ class DescribeConfigsResourceResult(Structure):
 
 
 class DescribeConfigsResult(Structure):
-    __slots__ = ("error_code", "error_message", "resource_type", "resource_name", "configs")
+    __slots__ = ("error_code", "error_message", "resource_type", "resource_name", "configs", "held_bytes", "held_for")
 
     error_code: int
     error_message: str | None
     resource_type: int
     resource_name: str
     configs: list[DescribeConfigsResourceResult]
+    held_bytes: int
+    held_for: list[str]
 
     def __init__(
         self,
@@ -145,12 +150,16 @@ class DescribeConfigsResult(Structure):
         resource_type: int = 0,
         resource_name: str = '',
         configs: list[DescribeConfigsResourceResult] = UNSET,
+        held_bytes: int = 0,
+        held_for: list[str] = UNSET,
     ) -> None:
         self.error_code = error_code
         self.error_message = error_message
         self.resource_type = resource_type
         self.resource_name = resource_name
         self.configs = [] if configs is UNSET else configs
+        self.held_bytes = held_bytes
+        self.held_for = [] if held_for is UNSET else held_for
 
 
 class DescribeConfigsResponse(Message):
@@ -221,6 +230,7 @@ def _decode_describe_configs_request_v1(buffer, position, size):
     item.resources = resources
     item.include_synonyms = include_synonyms
     item.include_documentation = False
+    item.include_held = False
     return item, position
 
 
@@ -261,6 +271,7 @@ def _decode_describe_configs_request_v3(buffer, position, size):
     item.resources = resources
     item.include_synonyms = include_synonyms
     item.include_documentation = include_documentation
+    item.include_held = False
     return item, position
 
 
@@ -326,12 +337,30 @@ def _decode_describe_configs_request_v4(buffer, position, size):
         raise bad_length("DescribeConfigsRequest.resources", position, -1)
     include_synonyms, include_documentation, _tags = _S_ttB.unpack_from(buffer, position)
     position += 3
+    include_held = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("DescribeConfigsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("DescribeConfigsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                include_held = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("DescribeConfigsRequest.include_held", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(DescribeConfigsRequest)
     item.resources = resources
     item.include_synonyms = include_synonyms
     item.include_documentation = include_documentation
+    item.include_held = include_held
     return item, position
 
 
@@ -365,7 +394,19 @@ def _encode_describe_configs_request_v4(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_describe_configs_resource_list_v4(out, _items)
-    out += _S_ttx.pack(item.include_synonyms, item.include_documentation)
+    out += _S_tt.pack(item.include_synonyms, item.include_documentation)
+    if item.include_held:
+        _count = 0
+        _section = bytearray()
+        if item.include_held:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_held)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 DescribeConfigsRequest._decoders = (
@@ -509,6 +550,8 @@ def _decode_describe_configs_result_list_v1(buffer, position, size, count):
         item.resource_type = resource_type
         item.resource_name = resource_name
         item.configs = configs
+        item.held_bytes = 0
+        item.held_for = []
         append(item)
     return items, position
 
@@ -698,6 +741,8 @@ def _decode_describe_configs_result_list_v3(buffer, position, size, count):
         item.resource_type = resource_type
         item.resource_name = resource_name
         item.configs = configs
+        item.held_bytes = 0
+        item.held_for = []
         append(item)
     return items, position
 
@@ -928,14 +973,48 @@ def _decode_describe_configs_result_list_v4(buffer, position, size, count):
             raise bad_length("DescribeConfigsResult.configs", position, -1)
         _tags = buffer[position]
         position += 1
+        held_bytes = 0
+        held_for = []
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("DescribeConfigsResult's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("DescribeConfigsResult's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    held_bytes = _S_q.unpack_from(buffer, position)[0]
+                    position += 8
+                    if position != _tag_end:
+                        raise bad_tag("DescribeConfigsResult.held_bytes", position, _tag_end)
+                elif _tag == 10001:
+                    _n = buffer[position]
+                    position += 1
+                    if _n > 127:
+                        _n, position = read_uvarint(buffer, position - 1)
+                    if _n:
+                        _n -= 1
+                        if _n > size - position:
+                            raise too_many("DescribeConfigsResult.held_for", position, _n, size - position)
+                        held_for, position = read_compact_strings(buffer, position, size, _n, "DescribeConfigsResult.held_for")
+                    else:
+                        raise bad_length("DescribeConfigsResult.held_for", position, -1)
+                    if position != _tag_end:
+                        raise bad_tag("DescribeConfigsResult.held_for", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(DescribeConfigsResult)
         item.error_code = error_code
         item.error_message = error_message
         item.resource_type = resource_type
         item.resource_name = resource_name
         item.configs = configs
+        item.held_bytes = held_bytes
+        item.held_for = held_for
         append(item)
     return items, position
 
@@ -1063,7 +1142,30 @@ def _encode_describe_configs_result_list_v4(out, items):
             write_uvarint(out, _n)
         if _items:
             _encode_describe_configs_resource_result_list_v4(out, _items)
-        out.append(0)
+        if item.held_bytes != 0 or item.held_for:
+            _count = 0
+            _section = bytearray()
+            if item.held_bytes != 0:
+                _count += 1
+                _body = bytearray()
+                _body += _S_q.pack(item.held_bytes)
+                write_tag(_section, 10000, _body)
+            if item.held_for:
+                _count += 1
+                _body = bytearray()
+                _items = item.held_for
+                _n = len(_items) + 1
+                if _n < 128:
+                    _body.append(_n)
+                else:
+                    write_uvarint(_body, _n)
+                if _items:
+                    write_compact_strings(_body, _items)
+                write_tag(_section, 10001, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_describe_configs_response_v4(out, item):
