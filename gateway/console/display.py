@@ -14,6 +14,7 @@ from chronik._kafka.records.reader import Record
 from gateway.console.sieve import Sieve
 from gateway.console.views import View, text_of
 from gateway.console.visit import Int, Visit
+from gateway.live.escapes import has_word
 from gateway.live.filters import Clue, Contents, Part
 from gateway.node import Refused
 from gateway.registry.errors import DataError, RegistryError
@@ -121,8 +122,8 @@ class Display(Contents):
         data = record.key if part == "key" else record.value
         if data and self._views[part] == "auto" and not _has_schema_header(record, part):
             if data[0]:
-                return word in data.decode("utf-8", "replace").lower()
-            if word not in data.decode("utf-8", "replace").lower() and self._is_literal(data[:5], word):
+                return has_word(data, word)
+            if not has_word(data, word) and self._is_literal(data[:5], word):
                 return False
         return super().contains(record, part, word)
 

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from chronik._kafka.records.reader import OpenBatch, Record, RecordError
 from chronik._kafka.records.record_scan import record_positions, unsigned
+from gateway.live.escapes import hiding_escapes
 from gateway.live.filters import Clue
 
 _TO_ASCII = {"k": "\N{KELVIN SIGN}", "i": "\N{LATIN CAPITAL LETTER I WITH DOT ABOVE}"}
@@ -30,6 +31,7 @@ class Sieve:
     def __init__(self, clue: Clue, is_literal: Callable[[bytes], bool]) -> None:
         self._needles = [clue.text.encode(), *(other.encode() for letter, other in _TO_ASCII.items() if letter in clue.text)]
         self._needles += [f"__{part}_schema_id".encode() for part in clue.parts]
+        self._escapes = hiding_escapes(clue.text)
         self._keys, self._values = "key" in clue.parts, "value" in clue.parts
         self._is_literal = is_literal
 
@@ -46,6 +48,11 @@ class Sieve:
                 following = bisect_right(starts, base + at)
                 found.add(following - 1)
                 at = lower.find(needle, starts[following] - base)
+        escape = self._escapes.search(lower) if b"\\" in lower else None
+        while escape is not None:
+            following = bisect_right(starts, base + escape.start())
+            found.add(following - 1)
+            escape = self._escapes.search(lower, starts[following] - base)
         return found
 
     def _encoded(self, data: bytes, starts: Sequence[int]) -> set[int]:

@@ -14,6 +14,7 @@ from typing import Any, Literal, NamedTuple
 from chronik._base.patterns import PatternError, compile_pattern, literal
 from chronik._formats import exact_json
 from chronik._kafka.records.reader import Record
+from gateway.live.escapes import has_word, spellings
 from gateway.live.filter_syntax import Condition, FilterError, Member, Term, Word, terms_of
 
 EXPRESSION_BYTES_MAX = 1 << 20
@@ -28,7 +29,7 @@ _Test = Callable[[str], bool]
 
 
 class Clue(NamedTuple):
-    """ASCII in lower case that each match has, in any case: in the content of one of `parts`, or in a header."""
+    """ASCII in lower case that each match has, in any case and perhaps escaped: in the content of one of `parts`, or in a header."""
 
     text: str
     parts: tuple[Part, ...]
@@ -42,7 +43,7 @@ class Contents:
 
     def contains(self, record: Record, part: Part, word: str) -> bool:
         """`word` is in lower case."""
-        return word in _text(self.content(record, part) or b"").lower()
+        return has_word(self.content(record, part) or b"", word)
 
 
 def parse_filter(text: str, contents: Contents | None = None) -> Matches:
@@ -95,23 +96,30 @@ def _word(word: str, contents: Contents) -> Matches:
     def matches(record: Record) -> bool:
         if contents.contains(record, "key", word) or contents.contains(record, "value", word):
             return True
-        return bool(record.headers) and any(word in _text(value or b"").lower() for _, value in record.headers)
+        return bool(record.headers) and any(has_word(value or b"", word) for _, value in record.headers)
 
     return matches
 
 
 def _condition(condition: Condition, contents: Contents) -> Matches:
     what = condition.subject
-    test = _test(condition)
+    test = _data_test(condition)
     if what in ("key", "value"):
         part: Part = "key" if what == "key" else "value"
-        return lambda record: (data := contents.content(record, part)) is not None and test(_text(data))
+        return lambda record: (data := contents.content(record, part)) is not None and test(data)
     if what.startswith("header."):
         name = what.removeprefix("header.")
-        return lambda record: any(header == name and test(_text(value or b"")) for header, value in record.headers)
+        return lambda record: any(header == name and test(value or b"") for header, value in record.headers)
     path = _path(what)
     fulfils = _field_test(condition)
     return lambda record: fulfils(_field(_document(contents.content(record, "value")), path))
+
+
+def _data_test(condition: Condition) -> Callable[[bytes], bool]:
+    """A negated condition must hold for every spelling."""
+    test = _test(condition)
+    combine = all if condition.operator.startswith("!") else any
+    return lambda data: combine(map(test, spellings(data))) if b"\\" in data else test(_text(data))
 
 
 def _field_test(condition: Condition) -> Callable[[Any], bool]:

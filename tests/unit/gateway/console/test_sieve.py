@@ -20,7 +20,9 @@ from tests.unit.registry.schemas import codec
 
 SCHEMA = record(text="string", number="long", state={"type": "enum", "name": "E", "symbols": ["OPEN", "SHUT"]})
 TEXTS = ["Zürich", "zurich", "\N{KELVIN SIGN}ilo", "kilo", "TAXİ", "a b", "", "x" * 200, "12", "open"]
+TEXTS += [r"Z\u00fcrich", r"\u212Ailo", r"ki\u006Co", r"TAX\u0130", r"a\/b", r"k\\u0069lo"]
 FILTERS = [
+    "a/b",
     "rich",
     "ZÜRICH",
     "ü",
