@@ -23,11 +23,13 @@ from admin_api.console import console_routes
 from admin_api.diagnostics import diagnostic_routes
 from admin_api.gateway import Gateway
 from admin_api.guard import Guard
+from admin_api.jobs import job_routes
 from admin_api.live import page_routes
 from admin_api.local_token import LocalToken
 from admin_api.logins import login_routes
 from admin_api.metrics import CONTENT_TYPE, MetricsText
 from admin_api.mirrors import mirror_routes
+from admin_api.proxy import Proxy
 from admin_api.queries import check_query
 from admin_api.remote import remote_routes
 from admin_api.rules import OPEN, PROBE, READ, needs
@@ -55,7 +57,7 @@ def create_app(
     local: LocalToken | None = None,
     gateway: Gateway | None = None,
 ) -> FastAPI:
-    """Create the application of one node. `gateway`: it serves the console."""
+    """Create the application of one node. `gateway`: it serves the console and the routes for jobs."""
     app = FastAPI(title="Chronik admin", version=VERSION, docs_url=None, redoc_url=None, redirect_slashes=False, dependencies=[Depends(check_query)])
     _add_health(app, view)
     _add_cluster(app, view)
@@ -73,10 +75,14 @@ def create_app(
     app.include_router(login_routes(view))
     app.include_router(worker_routes(view, config))
     app.include_router(page_routes())
-    gate, console = Gate.of_node(view, config, local), gateway if config.console != "off" else None
-    if console is not None:
-        app.include_router(console_routes(gate, console))
-    _add_index(app, console is not None)
+    gate = Gate.of_node(view, config, local)
+    has_console = gateway is not None and config.console != "off"
+    if gateway is not None:
+        proxy = Proxy(gateway, "console")
+        app.include_router(job_routes(gate, proxy))
+        if has_console:
+            app.include_router(console_routes(gate, proxy))
+    _add_index(app, has_console)
     _add_errors(app)
     app.add_middleware(Guard, gate=gate, routes=app.routes)
     return app

@@ -10,7 +10,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from broker.io import audit
 from broker.serving.summary import summary
 
-PUBLIC_FIELDS = frozenset({"name", "topic", "topics", "topic_id", "keep_as", "group", "subject", "addr", "servers", "levels", "mechanism"})
+PUBLIC_FIELDS = frozenset({"name", "topic", "topics", "topic_id", "keep_as", "group", "subject", "addr", "servers", "levels", "mechanism", "action"})
 """Texts in all other fields are hidden, so that the secrets of a new route are, too."""
 
 

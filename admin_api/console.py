@@ -14,7 +14,6 @@ from starlette.types import Scope
 from admin_api.access import Caller, Gate
 from admin_api.answers import answer, error
 from admin_api.console_sessions import TICKET_LIFETIME_S, Sessions
-from admin_api.gateway import Gateway
 from admin_api.proxy import Proxy
 from admin_api.rules import CHANGE, OPEN, READ, needs
 from broker.io.container import this_container
@@ -44,8 +43,12 @@ class _LoginNeeded(Refused):
         return answer({"error": self.code, "message": str(self), "hint": self.hint, "login": offer}, 401)
 
 
-class _RecordsGate(Gate):
+class RecordsGate(Gate):
     """`admin.authentication = false` opens the admin API, but not the records of a cluster that restricts its Kafka clients."""
+
+    @staticmethod
+    def of(gate: Gate) -> RecordsGate:
+        return RecordsGate(gate.config, gate.secured, gate.logins, gate.local)
 
     async def identify(self, scope: Scope) -> Caller:
         if self.config.authentication or await self.secured() is False:
@@ -53,8 +56,8 @@ class _RecordsGate(Gate):
         return await replace(self, config=replace(self.config, authentication=True)).identify(scope)
 
 
-def console_routes(gate: Gate, gateway: Gateway) -> APIRouter:
-    routes, entrance = APIRouter(include_in_schema=False), _Entrance(gate, gateway)
+def console_routes(gate: Gate, proxy: Proxy) -> APIRouter:
+    routes, entrance = APIRouter(include_in_schema=False), _Entrance(gate, proxy)
 
     @routes.get("/console")
     @needs(OPEN)
@@ -85,9 +88,9 @@ def console_routes(gate: Gate, gateway: Gateway) -> APIRouter:
 class _Entrance:
     """The files of the page need no login. Without a caller in its handover, the gateway serves nothing else."""
 
-    def __init__(self, gate: Gate, gateway: Gateway) -> None:
-        self._gate = _RecordsGate(gate.config, gate.secured, gate.logins, gate.local)
-        self._proxy = Proxy(gateway, "console")
+    def __init__(self, gate: Gate, proxy: Proxy) -> None:
+        self._gate = RecordsGate.of(gate)
+        self._proxy = proxy
         self._sessions = Sessions(self._gate)
 
     async def respond(self, request: Request, path: str) -> Response:
@@ -129,13 +132,17 @@ class _Entrance:
                 raise Refused("no_leader", "this node is not ready", "see /health for what it waits for")
             raise _LoginNeeded(secured)
         return {
-            "caller": {"user": caller.user or "operator", "host": _host(request), "unlimited": caller.operator},
+            "caller": gateway_caller(caller, request),
             "logged_in": logged_in is not None,
             "read_only": self._gate.config.console == "read-only",
             "sql": self._gate.config.sql,
             "registry": bool(self._gate.config.registry_port),
             "public_status": await self._gate.is_public(READ),
         }
+
+
+def gateway_caller(caller: Caller, request: Request) -> dict[str, Any]:
+    return {"user": caller.user or "operator", "host": _host(request), "unlimited": caller.operator}
 
 
 def _check_own_page(request: Request) -> None:

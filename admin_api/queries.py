@@ -19,6 +19,8 @@ async def check_query(request: Request) -> None:
     if not request.scope["query_string"] or not path.startswith("/admin/"):
         return
     declared = inspect.signature(request.scope["endpoint"]).parameters.keys()
+    if "query" in declared:  # a model, which refuses unknown names itself
+        return
     known = sorted(declared - request.path_params.keys() - {"body", "request"})
     is_reading = request.method in READING
     for name in request.query_params:

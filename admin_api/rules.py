@@ -47,6 +47,9 @@ PRIVATE = Rule(Guarded.ALWAYS, Operation.DESCRIBE)
 CHANGE = Rule(Guarded.ALWAYS, Operation.ALTER, audited=True)
 REPAIR = CHANGE._replace(repair=True)
 SUPERVISOR = CHANGE._replace(audited=False)
+AS_CLIENT = Rule(Guarded.ALWAYS)
+"""The route acts as a Kafka client of its caller, so brokers check the rights."""
+CHANGE_AS_CLIENT = AS_CLIENT._replace(audited=True)
 
 
 def is_probe(path: str) -> bool:

@@ -7,7 +7,7 @@ import pytest
 from tests.tiers import TESTS
 
 PATTERNS = {
-    "jobs": r"topics/|celery|taskiq|shares/|share_|queue|key_order|client_(library|connection)|unit/client",
+    "jobs": r"topics/|_jobs|celery|taskiq|shares/|share_|queue|key_order|client_(library|connection)|unit/client",
     "sql": r"sql|export\b|loading|console_queries",
     "gateway": r"gateway|console|rest_|registry|schema|formats|live",
     "commands": r"cli/|ctl|command|_pages?\b|tutorial",

@@ -17,6 +17,7 @@ SECTIONS = {
         "consume": "Print the committed records of a topic.",
         "sql": "Query topics as tables.",
         "export": "Copy the new records of a topic to a Delta table.",
+        "jobs": "Find and repair the jobs of a queue.",
         "group": "Manage consumer groups and offsets.",
         "lag": "Show how far consumer groups are behind.",
         "schema": "Manage the schemas of the schema registry.",

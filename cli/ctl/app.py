@@ -25,6 +25,7 @@ from cli.ctl import (
     export,
     files,
     group,
+    jobs,
     lag,
     latency,
     membership,
@@ -137,6 +138,7 @@ sql.add_to(app)
 export.add_to(app)
 bench.add_to(app)
 cluster.add_to(app)
+jobs.add_to(app, group.app)
 lag.add_to(app)
 latency.add_to(app)
 top.add_to(app)

@@ -1,4 +1,7 @@
-"""The web application of the console: its files, and the routes below api/ that only its own pages use. `admin_api.console` checks logins."""
+"""The web application of the console: its files, and the routes below api/ that only its own pages use. `admin_api.console` checks logins.
+
+It also serves the routes of `admin_api.jobs`.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from admin_api.answers import error
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, ClientError, RefusedError
 from chronik._kafka.records.reader import RecordError
-from gateway.console.routes import access, backups, brokers, cluster, groups, producing, records, schemas, sql, topics
+from gateway.console.routes import access, backups, brokers, cluster, groups, jobs, producing, records, schemas, sql, topics
 from gateway.console.sql.running import Queries
 from gateway.node import Node, Refused
 from gateway.registry.errors import RegistryError
@@ -31,8 +34,9 @@ def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
     app = FastAPI(openapi_url=None, redirect_slashes=False)
     app.state.node, app.state.registry = node, registry
     app.state.queries = Queries()
-    for module in (cluster, brokers, topics, records, producing, groups, schemas, access, backups, sql):
+    for module in (cluster, brokers, topics, records, producing, groups, jobs, schemas, access, backups, sql):
         app.include_router(module.routes, prefix="/console/api")
+    app.include_router(jobs.admin_routes, prefix="/admin")
     app.mount("/console", StaticFiles(directory=Path(__file__).with_name("static"), html=True))
     for kind in (*_EXPECTED, HTTPException, RequestValidationError, Exception):
         app.add_exception_handler(kind, _answer_error)
@@ -40,7 +44,7 @@ def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
     async def with_headers(scope: Scope, receive: Receive, send: Send) -> None:
         async def add_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
-                caching = b"no-store" if scope["path"].startswith("/console/api/") else b"no-cache"
+                caching = b"no-store" if scope["path"].startswith(("/console/api/", "/admin/")) else b"no-cache"
                 message["headers"] = [*message["headers"], *_HEADERS, (b"cache-control", caching)]
             await send(message)
 

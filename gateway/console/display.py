@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from pydantic import BaseModel
 
 from chronik._formats import exact_json
+from chronik._formats.json_records import from_json
 from chronik._kafka.records.reader import Record
 from gateway.console.sieve import Sieve
 from gateway.console.views import View, text_of
@@ -91,6 +92,12 @@ class Display(Contents):
             return {"problem": str(error)}
         return {"value": found.value, "schema_id": found.schema.id, "message": found.message} if found else {}
 
+    def decoded_fields(self, record: Record) -> dict[str, Any]:
+        """For programs: "key_decoded" and "value_decoded", if these name a schema. Raises Refused."""
+        decoded = {f"{part}_decoded": found["value"] for part in PARTS if "value" in (found := self.decode(record, part))}
+        self.check_registry()
+        return decoded
+
     def show(self, record: Record, part: Part, characters_max: int) -> dict[str, Any]:
         data, view = getattr(record, part), self._views[part]
         if view != "auto" and data is not None:
@@ -154,6 +161,16 @@ class Display(Contents):
         """Raises Refused if a failure of the registry has left a record undecoded. For results in which nobody would notice that."""
         if self._registry_failure:
             raise Refused("unavailable", f"the records cannot be decoded: {self._registry_failure}", "try again when the schema registry responds")
+
+    def typed_record(self, topic: str, key: Typed, value: Typed, headers_json: str) -> Record:
+        """Data that a schema encodes names that schema itself, so an older header for it is dropped. Raises ValueError."""
+        try:
+            headers = from_json({"headers": exact_json.loads(headers_json.strip() or "[]")}, 0).headers
+        except (ValueError, RecursionError):
+            raise ValueError('the headers are invalid; write them as in {"source": "console"}') from None
+        outdated = {schema_header(part) for part, typed in zip(PARTS, (key, value), strict=True) if typed.format == "schema"}
+        kept = tuple(one for one in headers if one[0] not in outdated)
+        return Record(0, 0, self.encode(key, topic, "key"), self.encode(value, topic, "value"), kept)
 
     def encode(self, typed: Typed, topic: str, part: Part) -> bytes | None:
         try:

@@ -363,12 +363,14 @@ def test_a_dead_letter_goes_back_to_its_queue(console, cluster, client):
         consumer.subscribe(["jobs"])
         wait_until("the job", lambda: [consumer.acknowledge(job, AcknowledgeType.REJECT) for job in consumer.poll(0.5)])
         consumer.commit_sync()
-    console.open("groups/workers?live=1&open=0-0")
-    console.sees("Kindshare", "rejected by client")
+    console.open("groups/workers/dead")
+    console.sees("Share group", "resize", "rejected by client")
     console.act("Resend")
-    cells = console.row("jobs").first.get_by_role("cell")
-    expect(cells).to_have_text(["jobs", "0", "stopped", "1", re.compile("[1-9]"), "0", "0", "0", "1", "0", "0"])  # one is due, one is dead
+    console.sees("No dead jobs", "1 job in jobs: no worker reads this topic")
     console.photograph("queue")
+    console.open("topics/dlq.jobs?open=0-0")
+    console.sees("Dead letter of workers resent")
+    expect(console.button("Resend")).to_have_count(0)
     console.page.get_by_role("link", name="Show the original").click()
     expect(console.page.locator("pre").first).to_have_text("resize")
     first, second = stored(client, "jobs")
@@ -377,7 +379,7 @@ def test_a_dead_letter_goes_back_to_its_queue(console, cluster, client):
     expect(console.row("workers").get_by_role("cell").nth(5)).to_have_text("1")
 
 
-def test_a_queue_links_to_the_key_that_its_jobs_wait_for(console, cluster, client):
+def test_a_queue_links_to_the_job_that_holds_a_key(console, cluster, client):
     topics.create(client, "accounts", 1, 3, {})
     Producer(client).write("accounts", [Record(0, START_MS, b"ann", value) for value in (b"open", b"deposit", b"close")])
     topics.change_settings(client, "group", "tellers", {"share.auto.offset.reset": "earliest", "share.key.order.enable": "true"})
@@ -386,12 +388,11 @@ def test_a_queue_links_to_the_key_that_its_jobs_wait_for(console, cluster, clien
     with closing(ShareConsumer(settings)) as consumer:
         consumer.subscribe(["accounts"])
         wait_until("the first job", lambda: consumer.poll(0.5))
-        console.open("groups/tellers?live=1")
-        waiting = console.page.get_by_title("Show the next record of the key with the most waiting jobs")
-        expect(waiting).to_have_text("2")
+        console.open("groups/tellers")
+        expect(console.row("running")).to_contain_text("rdkafka")
         console.photograph("key-order")
-        waiting.click()
-        expect(console.page.locator("pre").first).to_have_text("deposit")
+        console.row("close").get_by_role("link", name="after job 0").click()
+        expect(console.page.locator("pre").first).to_have_text("open")
 
 
 def celery_task(name, number, *marks):

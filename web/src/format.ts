@@ -30,3 +30,13 @@ export function moment(timeMs: Long): string {
   if (!(date.getFullYear() < 10_000)) return String(timeMs);
   return new Date(date.getTime() - 60_000 * date.getTimezoneOffset()).toISOString().slice(0, 23).replace("T", " ");
 }
+
+export const second = (timeMs: Long) => moment(timeMs).slice(0, 19);
+
+/** As in "in 5 min" or "20 s ago". */
+export function fromNow(timeMs: Long): string {
+  const seconds = Math.round((Number(timeMs) - Date.now()) / 1000);
+  if (seconds === 0) return "now";
+  const span = millis(1000 * Math.abs(seconds)).replace(/\d+\.\d+/, (number) => String(Math.round(Number(number))));
+  return seconds > 0 ? `in ${span}` : `${span} ago`;
+}

@@ -9,7 +9,14 @@ from pydantic import BaseModel
 
 from broker.coordinator.groups.lag import LagStatus
 from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.errors import ClientError
+from chronik._kafka.client.queues.board import Board
+from chronik._kafka.client.queues.group_setup import DEAD_LETTER_TOPIC
+from chronik._kafka.client.queues.jobs import Place, Selection
+from chronik._kafka.client.queues.pausing import paused_topics
 from chronik._kafka.security.acls import Resource
+from chronik._kafka.sharing import ALL_TOPICS, Obstacle
+from gateway.console.record_states import state_in
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
 from gateway.node import ITSELF
 
@@ -53,22 +60,25 @@ def list_groups(visit: Reading, topic: Name | None = None) -> Response:
     for row in rows:
         if row["group"] in visible:
             lag = watched[row["group"]]
-            row.update(_total(lag["partitions"] or [lag]))
+            row.update(_total(lag["partitions"] or [lag]), open_letters=lag.get("open_letters", 0))
+            if row["open_letters"] and row["status"] == "ok":  # letters belong to the group, not to the partitions of a topic
+                row["status"] = "failing"
     return answer({"groups": [row for row in rows if "lag" in row or not topic], "silent": silent})
 
 
 @routes.get("/group")
 def describe(visit: Reading, group: Name) -> Response:
     found = groups.describe(visit.client, group)
-    _add_times(visit, group, found["partitions"])
+    watched = _watched(visit, group=group).get(group, {})
+    found["status"] = watched.get("status")
+    _add_times(visit, watched, found["partitions"])
     found["lag_ms"] = max((row["lag_ms"] for row in found["partitions"] if row["lag_ms"] is not None), default=None)
-    found["dead_letters"] = _dead_letter_topic(visit, group) if found["type"] == "share" else None
+    found["queue"] = _queue(visit, found, watched) if found["type"] == "share" else None
     return answer(found | {"may": visit.rights(Resource.GROUP, group)})
 
 
-def _add_times(visit: Visit, group: str, rows: list[dict[str, Any]]) -> None:
+def _add_times(visit: Visit, watched: dict[str, Any], rows: list[dict[str, Any]]) -> None:
     """The age of the oldest unread record of each partition. It is looked up where the coordinator does not know it."""
-    watched = _watched(visit, group=group).get(group, {})
     known = {(one["topic"], one["partition"]): one for one in watched.get("partitions", ())}
     for row in rows:
         one = known.get((row["topic"], row["partition"]), {})
@@ -81,11 +91,36 @@ def _add_times(visit: Visit, group: str, rows: list[dict[str, Any]]) -> None:
         row["lag_ms"] = age_ms
 
 
-def _dead_letter_topic(visit: Visit, group: str) -> str | None:
-    """Whoever may describe the group learns this one setting. Reading the topic needs its own right."""
+def _queue(visit: Visit, found: dict[str, Any], watched: dict[str, Any]) -> dict[str, Any]:
+    """Whoever may describe the group learns two of its settings, but no name of a topic that is hidden from them."""
+    group = found["group"]
     with visit.node.client(ITSELF) as client:
-        values = {row["name"]: row["value"] for row in topics.settings(client, "group", group)}
-    return values.get("errors.deadletterqueue.topic.name") or None
+        letter_topic = next(row["value"] for row in topics.settings(client, "group", group) if row["name"] == DEAD_LETTER_TOPIC)
+        paused = paused_topics(client, group)
+    visible = {ALL_TOPICS, *(row["topic"] for row in found["partitions"])}
+    waiting = [one for one in watched.get("waiting", ()) if one["topic"] in visible and one["reason"] != Obstacle.PAUSED]
+    queue = {
+        "letter_topic": letter_topic,
+        "paused_topics": [name for name in paused if name in visible],
+        "waiting": waiting,
+        "problems": watched.get("problems", ()),
+        "history": watched.get("history", ()),
+    }
+    try:
+        return queue | {"summary": Board(visit.client, group, Selection()).summary()}
+    except ClientError as error:  # for example, before an upgrade is finalized
+        return queue | {"problem": str(error)}
+
+
+@routes.get("/groups/of-record")
+def record_states(visit: Reading, topic: Name, partition: Int, offset: Long, group: Name = "") -> Response:
+    """With `group`, that one comes first, also if its coordinator has not looked at it yet."""
+    visit.client.topic(topic)  # needs the right to describe it
+    readers = visit.visible(Resource.GROUP, list(_watched(visit, topic=topic)))
+    names = ([group] if group else []) + sorted(readers - {group})
+    consumers = {row["group"] for row in groups.all_groups(visit.client)[0] if row["type"] != "share"} if names else set()
+    place = Place(topic, partition, offset)
+    return answer([{"group": name, **state_in(visit.client, name, name not in consumers, place)} for name in names])
 
 
 @routes.get("/group/reset")

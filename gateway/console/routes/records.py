@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from itertools import chain
 from typing import Any, Literal
@@ -15,14 +15,17 @@ from fastapi.responses import StreamingResponse
 from pydantic import BaseModel, Field
 
 from chronik._formats import exact_json
+from chronik._formats.celery_tasks import task_of
 from chronik._formats.json_records import to_json
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
-from chronik._kafka.dead_letters import MESSAGE_HEADER, origin_of, unmarked
+from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.queues.jobs import Place
+from chronik._kafka.client.queues.letters import state_of
+from chronik._kafka.dead_letters import MESSAGE_HEADER, RESENT_FOR, origin_of, resent, unmarked
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Operation, Resource
-from gateway.console.celery_tasks import task_of
 from gateway.console.display import PARTS, Display, plain
 from gateway.console.paging import Pager
 from gateway.console.reading import Ranges, read_one, read_ranges
@@ -51,7 +54,6 @@ class Search(BaseModel):
     key_view: View = "auto"
     value_view: View = "auto"
     rows: int = Field(PAGE_ROWS, ge=1, le=PAGE_ROWS)
-    dead_letters_of: str | None = None
     position: dict[int, Long] | None = None
     since: dict[int, Long] = {}
 
@@ -69,14 +71,7 @@ def _ranges(client: Client, search: Search) -> tuple[Ranges, list[int]]:
     return ranges, [one.partition_index for one in chosen if one.partition_index not in ranges]
 
 
-def _matcher(search: Search, display: Display) -> Callable[[Record], bool]:
-    fits, group = parse_filter(search.filter, display), search.dead_letters_of
-    if group is None:
-        return fits
-    return lambda record: (origin := origin_of(record)) is not None and origin.group == group and fits(record)
-
-
-def _row(display: Display, partition: int, record: Record, characters_max: int) -> dict[str, Any]:
+def row_of(display: Display, partition: int, record: Record, characters_max: int) -> dict[str, Any]:
     row = {"partition": partition, "offset": record.offset, "timestamp": record.timestamp, "task": task_of(record, characters_max)}
     return row | {str(part): display.show(record, part, characters_max) for part in PARTS}
 
@@ -85,7 +80,7 @@ def _row(display: Display, partition: int, record: Record, characters_max: int) 
 def find(visit: Reading, search: Search) -> Response:
     """A POST, because the position in a topic with many partitions is too long for a URL."""
     display, backwards = Display(visit, search.key_view, search.value_view), search.start == "newest"
-    matches = _matcher(search, display)
+    matches = parse_filter(search.filter, display)
     ranges, unavailable = _ranges(visit.client, search)
     ends = {number: span.stop for number, span in ranges.items()}
     if search.position is not None:
@@ -93,7 +88,7 @@ def find(visit: Reading, search: Search) -> Response:
         ranges = {number: range(span.start, min(at, span.stop)) if backwards else range(at, span.stop) for number, span, at in known}
 
     def select(partition: int, record: Record) -> dict[str, Any] | None:
-        return _row(display, partition, record, PREVIEW_CHARACTERS) if matches(record) else None
+        return row_of(display, partition, record, PREVIEW_CHARACTERS) if matches(record) else None
 
     end_s = time.monotonic() + (TAIL_S if search.since else SEARCH_S)
     read = partial(read_ranges, visit.client, search.topic, sieve=display.sieve(clues_of(search.filter)))
@@ -108,7 +103,7 @@ def show(visit: Reading, topic: Name, partition: Int, offset: Long, key_view: Vi
     """`headers_json` is for editing; None if the headers are too large for that. `reason`: the message of a dead letter."""
     record = read_one(visit.client, topic, partition, offset)
     origin = origin_of(record)
-    row = _row(Display(visit), partition, record, DETAIL_CHARACTERS)
+    row = row_of(Display(visit), partition, record, DETAIL_CHARACTERS)
     for part in PARTS:
         if row[part]["format"] == "schema" and not row[part]["cut"]:
             row[part]["base64"] = b64encode(getattr(record, part)).decode()
@@ -117,12 +112,28 @@ def show(visit: Reading, topic: Name, partition: Int, offset: Long, key_view: Vi
     headers = [(name, value) for name, value in record.headers if not reason or name != MESSAGE_HEADER]
     row["headers"] = [{"name": name[:HEADER_CHARACTERS], "value": plain(value, HEADER_CHARACTERS)} for name, value in headers[:HEADERS_MAX]]
     complete = len(headers) <= HEADERS_MAX and all(len(name) + len(value or b"") <= HEADER_CHARACTERS for name, value in headers)
-    row["headers_json"] = json.dumps(to_json(partition, unmarked(record)._replace(key=None, value=None))["headers"]) if complete else None
+    row["headers_json"] = json.dumps(to_json(partition, _for_editing(record)._replace(key=None, value=None))["headers"]) if complete else None
     if (key_view, value_view) != ("auto", "auto"):
-        row["viewed"] = _row(Display(visit, key_view, value_view), partition, record, DETAIL_CHARACTERS)
+        row["viewed"] = row_of(Display(visit, key_view, value_view), partition, record, DETAIL_CHARACTERS)
     row["origin"] = origin._asdict() if origin else None
+    row["letter_state"] = _letter_state(visit, Place(topic, partition, offset)) if origin else None
     row["may_resend"] = visit.node.may(visit.caller, Operation.WRITE, Resource.TOPIC, origin.topic if origin else topic)
     return answer(row)
+
+
+def _for_editing(record: Record) -> Record:
+    """An edited letter is only for its own group, and so is an edited copy of one."""
+    origin = origin_of(record)
+    group = origin.group if origin else (dict(record.headers).get(RESENT_FOR) or b"").decode(errors="replace")
+    return resent(record, group) if group else unmarked(record)
+
+
+def _letter_state(visit: Visit, place: Place) -> str | None:
+    """A letter can be read without any right to its group, and in a topic that keeps no states."""
+    try:
+        return state_of(visit.client, place)
+    except RefusedError:
+        return None
 
 
 @routes.get("/record/{part}")
@@ -152,7 +163,7 @@ def _with_failure_line(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 def _lines(visit: Visit, search: Search) -> Iterator[bytes]:
     display = Display(visit, search.key_view, search.value_view)
-    matches = _matcher(search, display)
+    matches = parse_filter(search.filter, display)
     with visit.node.client(visit.caller) as client:  # that of the visit may be closed when the response begins
         ranges, unavailable = _ranges(client, search)
         if unavailable:
@@ -161,9 +172,7 @@ def _lines(visit: Visit, search: Search) -> Iterator[bytes]:
         chunk = bytearray()
         for count, (partition, record) in enumerate(read_ranges(client, search.topic, ranges, display.sieve(clues_of(search.filter))), 1):
             if isinstance(record, Record) and matches(record):
-                decoded = {f"{part}_decoded": found["value"] for part in PARTS if "value" in (found := display.decode(record, part))}
-                display.check_registry()
-                chunk += exact_json.dumps({**source, **to_json(partition, record), **decoded}).encode() + b"\n"
+                chunk += exact_json.dumps({**source, **to_json(partition, record), **display.decoded_fields(record)}).encode() + b"\n"
             if len(chunk) >= EXPORT_CHUNK_BYTES or count % 1_000 == 0:  # a cancelled download is noticed only here
                 yield bytes(chunk)
                 chunk.clear()

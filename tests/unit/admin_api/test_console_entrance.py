@@ -10,6 +10,7 @@ from starlette.testclient import TestClient
 from admin_api import console_sessions
 from admin_api.access import Gate
 from admin_api.console import console_routes
+from admin_api.proxy import Proxy
 from broker.config import AdminConfig
 from cli.config import node_config
 from cli.config.settings import Settings
@@ -40,7 +41,9 @@ def test_an_admin_port_without_authentication_opens_only_an_open_cluster(secured
     monkeypatch.setattr("admin_api.proxy.Proxy.forward", AsyncMock(side_effect=lambda _, handover: JSONResponse(handover["caller"])))
     users = AsyncMock(**{"log_in.return_value": "ann"})
     app = FastAPI()
-    app.include_router(console_routes(Gate(AdminConfig(authentication=False), AsyncMock(return_value=secured), lambda: users), None))
+    app.include_router(
+        console_routes(Gate(AdminConfig(authentication=False), AsyncMock(return_value=secured), lambda: users), Proxy(None, "console"))
+    )
     http = TestClient(app, headers={"Chronik-Console": "1"})
     assert http.get("/console/api/topics").status_code == status
     http.post("/console/api/login", json={"user": "ann", "password": "secret"})
@@ -56,7 +59,9 @@ def entrance(monkeypatch):
     def make(**keys):
         users = AsyncMock(**{"log_in.return_value": "ann"})
         app = FastAPI()
-        app.include_router(console_routes(Gate(AdminConfig(token="secret", **keys), AsyncMock(return_value=True), lambda: users), None))
+        app.include_router(
+            console_routes(Gate(AdminConfig(token="secret", **keys), AsyncMock(return_value=True), lambda: users), Proxy(None, "console"))
+        )
         return TestClient(app, headers={"Chronik-Console": "1"})
 
     return make
@@ -96,7 +101,7 @@ def test_a_link_opens_one_session_of_an_operator(entrance):
 def test_a_link_for_which_nobody_showed_a_secret_ends_when_the_cluster_is_secured(entrance, config, token, status):
     secured = AsyncMock(return_value=False)
     app = FastAPI()
-    app.include_router(console_routes(Gate(config, secured, AsyncMock), None))
+    app.include_router(console_routes(Gate(config, secured, AsyncMock), Proxy(None, "console")))
     local = TestClient(app, base_url="http://localhost", client=("127.0.0.1", 50000), headers={"Authorization": f"Bearer {token}"} if token else {})
     first, second = (local.post("/admin/console/link").json()["path"].rpartition("=")[2] for _ in range(2))
     browser = TestClient(app, headers={"Chronik-Console": "1"})

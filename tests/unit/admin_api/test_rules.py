@@ -10,7 +10,10 @@ from admin_api.rules import CHANGE, LOGS, OPEN, READING, Guarded, Rules, declare
 from broker.config import AdminConfig
 from supervisor import api
 
-APPS = {"node": lambda: create_app(Mock(), Mock(), Mock(), Mock(), AdminConfig()), "supervisor": lambda: api.create_app(Mock(), AdminConfig())}
+APPS = {
+    "node": lambda: create_app(Mock(), Mock(), Mock(), Mock(), AdminConfig(), gateway=Mock()),
+    "supervisor": lambda: api.create_app(Mock(), AdminConfig()),
+}
 CHECK_BY_THEMSELVES = ("/console",)
 
 

@@ -1,5 +1,7 @@
 import { apiUrl, change, useApi } from "../api";
 import { bytes } from "../format";
+import { JobActions } from "../jobs/actions";
+import { GroupStates, StateBadge } from "../jobs/facts";
 import { link, withQuery } from "../router";
 import { Code } from "../ui/code";
 import { Action } from "../ui/forms";
@@ -34,8 +36,11 @@ function Part({ title, data, download }: { title: string; data: Data; download: 
   );
 }
 
-export function RecordDetails({ key_view, value_view, ...place }: Place & Views) {
-  const found = useApi<FullRecord & { may_resend: boolean; viewed?: Row }>("record", { ...place, key_view, value_view }, 0);
+type Details = FullRecord & { may_resend: boolean; letter_state: string | null; viewed?: Row };
+
+/** With `group`, the record is shown as a job of that group. */
+export function RecordDetails({ key_view, value_view, group, ...place }: Place & Views & { group?: string }) {
+  const found = useApi<Details>("record", { ...place, key_view, value_view }, 0);
   return (
     <Load from={found}>
       {(record) => (
@@ -44,10 +49,17 @@ export function RecordDetails({ key_view, value_view, ...place }: Place & Views)
             <small class="muted on-phone">
               Partition {place.partition}, offset {place.offset}
             </small>
+            {record.origin && (
+              <p>
+                Dead letter of <a href={link("groups", record.origin.group, "dead")}>{record.origin.group}</a>{" "}
+                {record.letter_state && <StateBadge state={record.letter_state} />}
+              </p>
+            )}
+            {group && !record.origin && <GroupStates {...place} group={group} />}
             {record.reason && (
               <div class="field">
                 <b>Why it was given up</b>
-                <pre>{record.reason}</pre>
+                <pre class="traceback">{record.reason}</pre>
               </div>
             )}
             {record.task && <TaskDetails {...record.task} />}
@@ -68,28 +80,57 @@ export function RecordDetails({ key_view, value_view, ...place }: Place & Views)
               </div>
             )}
             <div class="row">
-              <Action
-                label="Resend"
-                allowed={record.may_resend}
-                submit="Resend"
-                run={() => change<Written>("record/resend", place).then(writtenText)}
-              >
-                <p>
-                  This writes a copy of the {record.origin && "original "}record to <b>{record.origin?.topic ?? place.topic}</b>. All groups that read
-                  this topic receive it.
-                </p>
-              </Action>
-              {record.origin && (
-                <a class="button" href={linkTo(record.origin)}>
-                  Show the original
-                </a>
-              )}
-              {isEditable(record) && <Produce topic={record.origin?.topic ?? place.topic} allowed={record.may_resend} from={record} />}
+              <Buttons place={place} record={record} isJob={Boolean(group)} />
             </div>
+            {!group && <GroupStates {...place} />}
           </div>
         </div>
       )}
     </Load>
+  );
+}
+
+/** A job has its actions in its row. A plain copy of it would run in all groups. */
+function Buttons({ place, record, isJob }: { place: Place; record: Details; isJob: boolean }) {
+  const { origin, letter_state, may_resend } = record;
+  if (isJob && !origin)
+    return (
+      <a class="button" href={linkTo(place)}>
+        Show in its topic
+      </a>
+    );
+  const topic = origin?.topic ?? place.topic;
+  const isOpen = letter_state === "open";
+  const onlyFor = origin?.group ?? record.headers.find(({ name }) => name === "__dlq.errors.resent.for")?.value.text;
+  const audience = onlyFor ? `It is marked for the group ${onlyFor}, and runs in no other queue.` : "All groups that read this topic receive it.";
+  return (
+    <>
+      {origin && isOpen && !isJob && <JobActions filter={{ group: origin.group, ...place }} states={["dead"]} />}
+      <Action
+        label="Resend"
+        allowed={may_resend && !letter_state}
+        submit="Resend"
+        run={() => change<Written>("record/resend", place).then(writtenText)}
+      >
+        <p>
+          This writes a copy of the {origin && "original "}record to <b>{topic}</b>. {audience}
+        </p>
+      </Action>
+      {isEditable(record) && (
+        <Produce
+          topic={topic}
+          allowed={may_resend && (isOpen || !letter_state)}
+          from={record}
+          letter={isOpen ? place : undefined}
+          audience={audience}
+        />
+      )}
+      {origin && (
+        <a class="button" href={linkTo(origin)}>
+          Show the original
+        </a>
+      )}
+    </>
   );
 }
 

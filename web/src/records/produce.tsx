@@ -4,7 +4,7 @@ import type { Long } from "../json";
 import { useSession } from "../session";
 import { Action, Input, Select, TextArea, type Values } from "../ui/forms";
 import { Load, Notice } from "../ui/states";
-import type { FullRecord } from "./search";
+import type { FullRecord, Place } from "./search";
 
 /** The latest schemas of a topic. `problem`: why they are unknown. */
 type Schemas = Partial<Record<"key" | "value", { id: number; messages: string[] }>> & { problem?: string };
@@ -18,8 +18,10 @@ function withLineEnds(typed: string, original: string): string {
   return end && !others.length ? typed.replaceAll("\n", end) : typed;
 }
 
-/** Writes a new record, or an edited copy of `from`. */
-export function Produce({ topic, allowed, from }: { topic: string; allowed: boolean; from?: FullRecord }) {
+type Props = { topic: string; allowed: boolean; from?: FullRecord; letter?: Place; audience?: string };
+
+/** Writes a new record, or an edited copy of `from`. `letter`: its place, if it is an open dead letter. `audience` says who gets it. */
+export function Produce({ topic, allowed, from, letter, audience }: Props) {
   function data(values: Values, part: "key" | "value") {
     const original = from?.[part];
     const format = values[`${part}_format`];
@@ -31,29 +33,32 @@ export function Produce({ topic, allowed, from }: { topic: string; allowed: bool
   }
   async function send(values: Values) {
     const record = { topic, partition: values.partition || null, key: data(values, "key"), value: data(values, "value"), headers: values.headers };
-    return writtenText(await change<Written>("records/produce", record));
+    return writtenText(await change<Written>(letter ? "jobs/edit" : "records/produce", { ...record, letter }));
   }
   return (
     <Action
       label={from ? "Edit and resend" : "Produce record"}
-      title={`Produce to ${topic}`}
+      title={letter ? "Edit and resend" : `Produce to ${topic}`}
       look={from ? undefined : "primary"}
       allowed={allowed}
-      submit="Produce"
+      submit={letter ? "Resend" : "Produce"}
       run={send}
     >
+      {audience && <p>{audience}</p>}
       <TextArea label="Key" name="key" rows={1} defaultValue={from?.key.text} />
       <TextArea label="Value" name="value" rows={8} defaultValue={from?.value.text} />
       <TextArea label="Headers" name="headers" rows={2} defaultValue={from?.headers_json ?? ""} placeholder='{"source": "console"}' />
       <Formats topic={topic} from={from} />
-      <Input
-        label="Partition"
-        name="partition"
-        type="number"
-        min="0"
-        placeholder="by key"
-        defaultValue={from ? String((from.origin ?? from).partition) : ""}
-      />
+      {!letter && (
+        <Input
+          label="Partition"
+          name="partition"
+          type="number"
+          min="0"
+          placeholder="by key"
+          defaultValue={from ? String((from.origin ?? from).partition) : ""}
+        />
+      )}
     </Action>
   );
 }

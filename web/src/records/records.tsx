@@ -12,14 +12,14 @@ import { RecordTable } from "./table";
 
 const VIEWS = { "": "Automatic", hex: "Hex", integer: "Integer", unsigned: "Unsigned", msgpack: "MessagePack" };
 
-/** The records of a topic. With `group`, only the dead letters of that group. */
-export function Records({ topic, group }: { topic: string; group?: string }) {
+/** The records of a topic. */
+export function Records({ topic }: { topic: string }) {
   const { start = "newest", at, partition, filter, key_view, value_view, live } = useRoute().query;
-  const search = { topic, start, at, partition, filter, key_view, value_view, dead_letters_of: group };
+  const search = { topic, start, at, partition, filter, key_view, value_view };
   const following = Boolean(live) && start === "newest";
   const [searches, setSearches] = useState(0);
   return (
-    <Card title={group && `Dead letters in ${topic}`}>
+    <Card>
       <SearchForm key={[start, key_view, value_view].join()} search={search} live={following} searched={() => setSearches(searches + 1)} />
       <Results key={JSON.stringify([search, following, searches])} search={search} live={following} />
     </Card>

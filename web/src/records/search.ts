@@ -26,7 +26,12 @@ export type Task = { name: string; id: string; args: string; kwargs: string; ret
 export type Row = { partition: number; offset: Long; timestamp: Long; key: Data; value: Data; task?: Task | null };
 export type Place = { topic: string; partition: number; offset: Long };
 /** `origin`: of a dead letter. */
-export type FullRecord = Row & { headers: { name: string; value: Data }[]; headers_json: string | null; reason: string | null; origin: Place | null };
+export type FullRecord = Row & {
+  headers: { name: string; value: Data }[];
+  headers_json: string | null;
+  reason: string | null;
+  origin: (Place & { group: string }) | null;
+};
 export type Offsets = Record<string, Long>;
 export type Views = { key_view?: string; value_view?: string };
 export type Search = Views & { topic: string; start: string; at?: string; partition?: string; filter?: string };

@@ -12,7 +12,7 @@ const PREVIEW_CHARACTERS = 1000;
 type Props<T> = { rows: T[]; id: (row: T) => string; topic?: (row: T) => string; empty?: Children };
 type Opening<T> = { open?: string; setOpen: (id: string) => void; details: (row: T) => Children };
 
-function Preview({ format, text }: Data) {
+export function Preview({ format, text }: Data) {
   if (format === "null") return <span class="muted">null</span>;
   return (
     <>

@@ -62,9 +62,16 @@ export function Select({ label, hint, name, options, initial, onChoose }: Select
   );
 }
 
-type FormProps = { submit: string; danger?: boolean; run: (values: Values) => Promise<unknown>; cancel?: () => void; children: Children };
+type FormProps = {
+  submit: string;
+  danger?: boolean;
+  run: (values: Values) => Promise<unknown>;
+  cancel?: () => void;
+  cancelLabel?: string;
+  children: Children;
+};
 
-export function Form({ submit, danger, run, cancel, children }: FormProps) {
+export function Form({ submit, danger, run, cancel, cancelLabel = "Cancel", children }: FormProps) {
   const [state, setState] = useState<{ busy?: boolean; error?: ApiError }>({});
   async function send(event: Event) {
     event.preventDefault();
@@ -84,7 +91,7 @@ export function Form({ submit, danger, run, cancel, children }: FormProps) {
       <div class="row end">
         {cancel && (
           <button type="button" onClick={cancel}>
-            Cancel
+            {cancelLabel}
           </button>
         )}
         <button type="submit" class={danger ? "primary danger" : "primary"} aria-busy={state.busy}>
@@ -142,10 +149,10 @@ export function Action({ submit, run, children, ...opener }: Opener & Omit<FormP
   );
 }
 
-function announce(result: unknown) {
+export function announce(result: unknown) {
   if (typeof result !== "string") return;
   const toast = Object.assign(document.createElement("output"), { className: "toast", textContent: result });
   document.querySelector(".toast")?.remove();
   document.body.append(toast);
-  setTimeout(() => toast.remove(), 5000);
+  setTimeout(() => toast.remove(), Math.max(5000, 100 * result.length));
 }

@@ -1,19 +1,20 @@
 import { change, useApi } from "../api";
-import { count, millis } from "../format";
+import { count, counted, millis } from "../format";
+import { Pausing } from "../jobs/actions";
+import { type Queue, QueueView } from "../jobs/queue";
 import type { Long } from "../json";
-import { Records } from "../records/records";
-import { go, link, withQuery } from "../router";
-import type { Rights } from "../session";
+import { go, link } from "../router";
+import { type Rights, useSession } from "../session";
 import { Action, DialogButton } from "../ui/forms";
 import { Card, Page, Stats } from "../ui/layout";
 import { Empty, Load } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
-import { GroupState } from "./groups";
+import { GroupState, GroupStatus } from "./groups";
 import { Reset } from "./reset";
 import { TOPIC } from "./topics";
 
 type Member = { member: string; client: string; host: string; instance?: string; active_tasks?: string[]; standby_tasks?: string[] };
-type Jobs = Record<"due" | "delayed" | "locked" | "dying" | "dead" | "lost" | "unreadable_times" | "behind_key" | "hot_key_offset", Long>;
+type Jobs = Record<"done" | "cancelled" | "dead" | "lost" | "unreadable_times", Long>;
 type Progress = Record<"offset" | "end_offset" | "lag" | "lag_ms", Long | null>;
 type Partition = { topic: string; partition: number; client?: string; status?: string; jobs?: Jobs } & Progress;
 type Details = {
@@ -24,7 +25,8 @@ type Details = {
   lag_ms: Long | null;
   members: Member[];
   partitions: Partition[];
-  dead_letters: string | null;
+  status: string | null;
+  queue: Queue | null;
   may: Rights;
 };
 
@@ -50,74 +52,64 @@ const PARTITIONS: Column<Partition>[] = [
   { title: "Read by", value: (row) => row.client },
 ];
 
-const fromOldestJob = ({ topic, partition, offset }: Partition) => withQuery(link("topics", topic), { start: "offset", at: offset ?? 0, partition });
-
-const JOBS: Column<Partition>[] = [
+const QUEUE_PARTITIONS: Column<Partition>[] = [
   TOPIC,
   { title: "Partition", value: (row) => row.partition },
   { title: "Status", value: (row) => row.status },
-  {
-    ...numbers("Due", (row) => row.jobs?.due),
-    show: (row) => (
-      <a href={fromOldestJob(row)} title="Show the records from the oldest unfinished job on">
-        {count(row.jobs?.due)}
-      </a>
-    ),
-  },
+  numbers("Unfinished", (row) => row.lag),
   numbers("Oldest due", (row) => row.lag_ms, millis),
-  numbers("Delayed", (row) => row.jobs?.delayed),
-  numbers("Locked", (row) => row.jobs?.locked),
-  numbers("Dying", (row) => row.jobs?.dying),
-  numbers("Dead", (row) => row.jobs?.dead),
+  numbers("Done", (row) => row.jobs?.done),
+  numbers("Cancelled", (row) => row.jobs?.cancelled),
+  numbers("Given up", (row) => row.jobs?.dead),
   numbers("Lost", (row) => row.jobs?.lost),
   numbers("Unreadable times", (row) => row.jobs?.unreadable_times),
 ];
 
-const waitsForKey = (row: Partition) => Number(row.jobs?.behind_key ?? 0) > 0;
-
-const hotKey = ({ topic, partition, jobs }: Partition) =>
-  withQuery(link("topics", topic), { start: "offset", at: jobs?.hot_key_offset ?? 0, partition, open: `${partition}-${jobs?.hot_key_offset}` });
-
-const BEHIND_KEY: Column<Partition> = {
-  ...numbers("Behind their key", (row) => row.jobs?.behind_key),
-  show: (row) =>
-    waitsForKey(row) ? (
-      <a href={hotKey(row)} title="Show the next record of the key with the most waiting jobs">
-        {count(row.jobs?.behind_key)}
-      </a>
-    ) : (
-      count(row.jobs?.behind_key)
-    ),
-};
+function aboutQueue({ queue, status, members }: Details) {
+  if (!queue) return null;
+  const letters = queue.letter_topic;
+  return (
+    <>
+      <GroupStatus status={status} /> Share group with {counted(members.length, "member")}.{" "}
+      {letters ? (
+        <>
+          Dead letters go to <a href={link("topics", letters)}>{letters}</a>.
+        </>
+      ) : (
+        "It keeps no dead jobs; to keep them, set errors.deadletterqueue.topic.name."
+      )}
+    </>
+  );
+}
 
 export function Group({ group }: { group: string }) {
+  const { read_only } = useSession();
   const details = useApi<Details>("group", { group });
   return (
-    <Page title={group} parent="Groups" actions={details.data && <Actions {...details.data} />}>
+    <Page title={group} parent="Groups" about={details.data && aboutQueue(details.data)} actions={details.data && <Actions {...details.data} />}>
       <Load from={details}>
-        {({ state, type, members, partitions, lag, lag_ms, dead_letters }) => (
+        {({ state, type, members, partitions, lag, lag_ms, queue, may }) => (
           <>
-            <Stats
-              values={{
-                State: <GroupState state={state} />,
-                Kind: type,
-                Members: count(members.length),
-                Lag: count(lag),
-                "Time behind": millis(lag_ms),
-              }}
-            />
-            {type === "share" && (
-              <Card title="Jobs">
-                <Table
-                  rows={partitions}
-                  columns={partitions.some(waitsForKey) ? [...JOBS, BEHIND_KEY] : JOBS}
-                  id={(row) => `${row.topic}-${row.partition}`}
-                  empty={<Empty title="No jobs yet" />}
-                />
-              </Card>
+            {queue ? (
+              <QueueView group={group} mayAct={may.includes("read") && !read_only} {...queue} />
+            ) : (
+              <Stats
+                values={{
+                  State: <GroupState state={state} />,
+                  Kind: type,
+                  Members: count(members.length),
+                  Lag: count(lag),
+                  "Time behind": millis(lag_ms),
+                }}
+              />
             )}
             <Card title="Partitions">
-              <Table rows={partitions} columns={PARTITIONS} id={(row) => `${row.topic}-${row.partition}`} empty={<Empty title="No offsets yet" />} />
+              <Table
+                rows={partitions}
+                columns={queue ? QUEUE_PARTITIONS : PARTITIONS}
+                id={(row) => `${row.topic}-${row.partition}`}
+                empty={<Empty title="No offsets yet" />}
+              />
             </Card>
             <Card title="Members">
               <Table
@@ -127,12 +119,6 @@ export function Group({ group }: { group: string }) {
                 empty={<Empty title="No members">No consumer of this group is running.</Empty>}
               />
             </Card>
-            {dead_letters && <Records topic={dead_letters} group={group} />}
-            {type === "share" && !dead_letters && (
-              <Card title="Dead letters">
-                <Empty title="No topic for dead letters">Name one in the group's setting errors.deadletterqueue.topic.name.</Empty>
-              </Card>
-            )}
           </>
         )}
       </Load>
@@ -140,8 +126,11 @@ export function Group({ group }: { group: string }) {
   );
 }
 
-function Actions({ group, partitions, members, may }: Details) {
+function Actions({ group, partitions, members, may, queue, lag }: Details) {
   const topics = [...new Set(partitions.map((row) => row.topic))];
+  const paused = topics.filter((topic) => queue?.paused_topics.some((name) => name === topic || name === "*"));
+  const active = topics.filter((topic) => !paused.includes(topic));
+  const mayPause = Boolean(queue) && may.includes("alter_configs");
   return (
     <>
       <Action
@@ -155,9 +144,11 @@ function Actions({ group, partitions, members, may }: Details) {
           This deletes <b>{group}</b> with its offsets. Its consumers must be stopped.
         </p>
       </Action>
-      <DialogButton label="Reset offsets" look="primary" allowed={may.includes("read")}>
+      <DialogButton label="Reset offsets" look={queue ? undefined : "primary"} allowed={may.includes("read")}>
         {(close) => <Reset group={group} topics={topics} active={members.length > 0} close={close} />}
       </DialogButton>
+      <Pausing verb="Pause" group={group} topics={active} jobs={Number(lag)} allowed={mayPause && active.length > 0} />
+      <Pausing verb="Resume" group={group} topics={paused} jobs={Number(lag)} allowed={mayPause && Boolean(queue?.paused_topics.length)} />
     </>
   );
 }

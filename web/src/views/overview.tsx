@@ -5,6 +5,7 @@ import { Copyable } from "../ui/copy";
 import { Badge, Card, Meter, Page, Stats, type Tone } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
+import { TroubledGroups } from "./groups";
 
 type Details = {
   uptime_seconds: number;
@@ -123,6 +124,7 @@ export function Overview() {
                 {notice.code === "retention_held" ? "To free the space" : "Unless the nodes are being changed one by one"}: {notice.action}
               </Notice>
             ))}
+            <TroubledGroups />
             <Stats
               values={{
                 "Nodes up": `${members.filter((node) => node.reachable).length} of ${members.length}`,

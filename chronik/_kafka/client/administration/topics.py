@@ -18,7 +18,7 @@ Row = dict[str, Any]
 BY_NAME_VERSION = 5
 """Last version of DeleteTopics with a plain list of names."""
 RESOURCES = {"topic": 2, "broker": 4, "client-metrics": 16, "group": 32}
-SET, DELETE = 0, 1
+SET, DELETE, APPEND, SUBTRACT = range(4)
 _DEFAULTS = frozenset({4, 5})
 """Sources of settings that nobody has set: the broker's own configuration and the defaults."""
 _SOURCES = {1: "topic", 2: "broker", 3: "all brokers", 4: "broker's file", 5: "default", 7: "client metrics", 8: "group"}
@@ -166,9 +166,11 @@ def describe_settings(client: Client, kind: str, name: str, with_synonyms: bool 
     return client.retry(attempt)
 
 
-def change_settings(client: Client, kind: str, name: str, new: Mapping[str, str], unset: Iterable[str] = (), validate_only: bool = False) -> None:
-    """Set and unset settings of a topic or broker. All or none are changed."""
-    configs = [incremental_alter_configs.AlterableConfig(name=key, config_operation=SET, value=value) for key, value in new.items()]
+def change_settings(
+    client: Client, kind: str, name: str, new: Mapping[str, str], unset: Iterable[str] = (), validate_only: bool = False, operation: int = SET
+) -> None:
+    """Set and unset settings of a topic or broker. All or none are changed. APPEND and SUBTRACT apply `new` to lists."""
+    configs = [incremental_alter_configs.AlterableConfig(name=key, config_operation=operation, value=value) for key, value in new.items()]
     configs += [incremental_alter_configs.AlterableConfig(name=key, config_operation=DELETE, value=None) for key in unset]
     resource = incremental_alter_configs.AlterConfigsResource(
         resource_type=RESOURCES[kind], resource_name=_resource_name(kind, name), configs=configs

@@ -13,11 +13,11 @@ from broker.node.health.history import SAMPLES, History, Levels
 from chronik._kafka.records.reader import Record
 from gateway.console.app import create_app
 from gateway.console.display import Display
-from gateway.console.routes import access, brokers, cluster, groups, producing, records, schemas, sql, topics
+from gateway.console.routes import access, brokers, cluster, groups, jobs, producing, records, schemas, sql, topics
 from gateway.node import Refused
 from gateway.registry.errors import RegistryError
 
-MODULES = (access, brokers, cluster, groups, producing, records, schemas, sql, topics)
+MODULES = (access, brokers, cluster, groups, jobs, producing, records, schemas, sql, topics)
 ROUTES = [(method, route.path) for module in MODULES for route in module.routes.routes for method in route.methods]
 READ_ONLY = {"caller": {"user": "a", "host": "", "unlimited": True}, "logged_in": True, "read_only": True, "registry": True, "public_status": True}
 CHANGES = [(method, path) for method, path in ROUTES if method != "GET" and path not in ("/records", "/schema/check", "/sql")]

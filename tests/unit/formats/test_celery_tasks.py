@@ -2,8 +2,8 @@
 
 import pytest
 
+from chronik._formats.celery_tasks import task_of
 from chronik._kafka.records.reader import Record
-from gateway.console.celery_tasks import task_of
 
 
 def record(**headers):

@@ -1,0 +1,210 @@
+"""The unfinished and dead jobs of a share group as one list, for the command, the admin API and the console.
+
+Everything here raises ClientError, or ValueError for a request that makes no sense. Brokers check the rights.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from dataclasses import replace
+from functools import cached_property
+from math import inf
+from typing import Any, NamedTuple, get_args
+
+from chronik._kafka.client.administration import share_groups
+from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import DENIED, Cause, RefusedError
+from chronik._kafka.client.queues.job_plans import ACTS_ON, Plan
+from chronik._kafka.client.queues.jobs import BEGINNING, JobList, ListedJob, Place, Selection
+from chronik._kafka.client.queues.letters import Letter, LetterList
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.job_reports import Action, JobFacts, JobFailure, JobSummary, RecordPlace, State
+from chronik._kafka.jobs import JobState, headline_of
+from chronik._kafka.records.reader import Record
+
+STATES: tuple[State, ...] = get_args(State)
+EXAMPLES_MAX = 10
+EXAMPLE_S = 0.2
+_AMONG_LETTERS = "dead/"
+_PLACE = re.compile(r"([^:]*):([0-9]{1,9}):([0-9]{1,18})")
+
+
+class JobRow(NamedTuple):
+    facts: JobFacts
+    record: Record
+
+
+class JobRows(NamedTuple):
+    """`following`: the `start` of the next page, None after the last."""
+
+    rows: list[JobRow]
+    following: str | None
+
+
+def name_of(place: Place | RecordPlace) -> str:
+    return f"{place.topic}:{place.partition}:{place.offset}"
+
+
+def read_place(name: str) -> Place:
+    found = _PLACE.fullmatch(name)
+    if found is None:
+        raise ValueError(f"{name!r:.100} is not the place of a job; write TOPIC:PARTITION:OFFSET, as in orders:0:17")
+    return Place(found[1], int(found[2]), int(found[3]))
+
+
+def topics_of(client: Client, group: str) -> list[str]:
+    """Return those that the user may describe. Raises RefusedError unless it is a share group."""
+    names = {topic for topic, _ in share_groups.positions(client, group)}
+    if names:
+        return sorted(names)
+    found = describe_members(client, group)
+    if found is None:
+        raise RefusedError(f"group {group}", ErrorCode.GROUP_ID_NOT_FOUND, "there is no such group", Cause.NO_GROUP)
+    if found["type"] != "share":
+        raise RefusedError(f"group {group}", ErrorCode.GROUP_ID_NOT_FOUND, f"it is a {found['type']} group, and only share groups have jobs")
+    return sorted({one["topic"] for member in found["members"] for one in member["assignment"]})
+
+
+def foreign_topic(group: str, topic: str, topics: list[str]) -> RefusedError:
+    reason = f"it does not read the topic {topic}; its topics are: {', '.join(topics) or 'none'}"
+    return RefusedError(f"group {group}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, reason)
+
+
+class Board:
+    """The jobs that match `selection` and have one of `states`. A dead job can also be selected by the place of its letter."""
+
+    def __init__(self, client: Client, group: str, selection: Selection, states: tuple[State, ...] = STATES) -> None:
+        if selection.offset is not None and None in (selection.topic, selection.partition):
+            raise ValueError("an offset names a job only together with its topic and partition")
+        self._client = client
+        self._group = group
+        self._selection = selection
+        self._states = states
+        self._lists: list[JobList | LetterList] = []
+        self._topics = topics_of(client, group)
+        if selection.topic is not None:
+            self._check_topic(selection.topic)
+
+    @property
+    def hidden(self) -> list[str]:
+        """The topics that were left out so far, because the user may not read them."""
+        return sorted({topic for one in self._lists for topic in one.hidden_topics})
+
+    def summary(self) -> JobSummary:
+        """Count the jobs of all states and keys."""
+        counts = Counter({(state.value, exception): jobs for (state, exception), jobs in self._jobs(STATES).counts().items()})
+        letters = self._letters()
+        counts.update({("dead", exception): jobs for exception, jobs in letters.counts().items()})
+        totals: Counter[State] = Counter()
+        by_exception: defaultdict[str, dict[State, int]] = defaultdict(dict)
+        for (state, exception), jobs in (+counts).items():
+            totals[state] += jobs
+            if exception:
+                by_exception[exception][state] = jobs
+        states: dict[State, int | None] = {state: totals[state] for state in STATES}
+        if letters.hidden_topics:
+            states["dead"] = None
+        ranked = sorted(by_exception.items(), key=lambda item: (-sum(item[1].values()), item[0]))
+        failures = [
+            JobFailure(name, self._example(name, tuple(own)) if rank < EXAMPLES_MAX else name, own) for rank, (name, own) in enumerate(ranked)
+        ]
+        return JobSummary(self._group, self._topics, states, failures, self.hidden)
+
+    def page(self, size: int, start: str = "", seconds: float = inf) -> JobRows:
+        """Return unfinished jobs in the order of their places, then dead ones. Each of the two searches stops after `seconds`."""
+        place = read_place(start.removeprefix(_AMONG_LETTERS)) if start else BEGINNING
+        rows: list[JobRow] = []
+        if self._states != ("dead",) and not start.startswith(_AMONG_LETTERS):
+            jobs, following = self._jobs(self._states).page(size, place, seconds)
+            rows = [self._job_row(job) for job in jobs]
+            if following is not None:
+                return JobRows(rows, name_of(following))
+            place = BEGINNING
+        is_found = bool(rows) and self._selection.offset is not None
+        if is_found or "dead" not in self._states:
+            return JobRows(rows, None)
+        letters, following = self._letters().page(size - len(rows), place, seconds)
+        rows += map(self._letter_row, letters)
+        return JobRows(rows, None if following is None else _AMONG_LETTERS + name_of(following))
+
+    def plan(self, action: Action) -> Plan:
+        """Find the jobs that an action would change."""
+        states = tuple(state for state in ACTS_ON[action] if state in self._states)
+        if not states:
+            raise ValueError(f"{action} is for jobs that are {' or '.join(ACTS_ON[action])}, not {' or '.join(self._states)}")
+        found = self._letters() if "dead" in states else self._jobs(states)
+        return Plan(self._group, action, found.targets())
+
+    def _check_topic(self, topic: str) -> None:
+        """A topic that the group no longer reads may still have letters."""
+        if topic not in self._topics:
+            letters = LetterList(self._client, self._group, Selection(topic=topic))
+            if topic != letters.topic and not letters.page(1).letters:
+                raise foreign_topic(self._group, topic, self._topics)
+        elif (self._selection.partition or 0) >= len(self._client.topic(topic).partitions):
+            raise RefusedError(f"topic {topic}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"it has no partition {self._selection.partition}")
+
+    def _jobs(self, states: tuple[State, ...], **narrower: Any) -> JobList:
+        unfinished = frozenset(JobState(state) for state in states if state != "dead")
+        found = JobList(self._client, self._group, replace(self._selection, states=unfinished, **narrower))
+        self._lists.append(found)
+        return found
+
+    def _letters(self, **narrower: Any) -> LetterList:
+        found = LetterList(self._client, self._group, replace(self._selection, **narrower))
+        self._lists.append(found)
+        return found
+
+    def _example(self, exception: str, states: tuple[State, ...]) -> str:
+        if states == ("dead",):
+            reasons = [letter.reason for letter in self._letters(exception=exception).page(1, seconds=EXAMPLE_S).letters]
+        else:
+            reasons = [job.span.reason for job in self._jobs(states, exception=exception).page(1, seconds=EXAMPLE_S).jobs]
+        return headline_of(reasons[0]) if reasons else exception
+
+    @cached_property
+    def _workers(self) -> dict[str, str]:
+        """Names for the random member ids of Kafka's clients. Chronik's ids have host, process and handler, with colons.
+
+        A broker describes members only to a user who may describe all their topics.
+        """
+        try:
+            found = describe_members(self._client, self._group) or {}
+        except RefusedError as error:
+            if error.code not in DENIED:
+                raise
+            return {}
+        return {one["member"]: f"{one['client']} ({one['host'].lstrip('/')})" for one in found.get("members", ()) if ":" not in one["member"]}
+
+    def _job_row(self, job: ListedJob) -> JobRow:
+        span = job.span
+        facts = JobFacts(
+            *job.place,
+            state=span.state.value,
+            attempt=job.attempt - 1 if span.state == JobState.DYING else job.attempt,
+            exception=headline_of(span.reason) or None,
+            traceback=self._traceback(span.reason),
+            since_ms=span.since_ms or None,
+            due_ms=span.due_ms or None,
+            worker=self._workers.get(span.member, span.member) if span.member else None,
+            blocked_by=job.blocked_by,
+        )
+        return JobRow(facts, job.record)
+
+    def _letter_row(self, letter: Letter) -> JobRow:
+        facts = JobFacts(
+            *letter.origin[:3],
+            state="dead",
+            attempt=letter.attempts or None,
+            exception=headline_of(letter.reason) or None,
+            traceback=self._traceback(letter.reason),
+            since_ms=letter.time_ms,
+            letter=RecordPlace(*letter.place),
+        )
+        return JobRow(facts, letter.record)
+
+    def _traceback(self, reason: str) -> str | None:
+        has_more = reason != headline_of(reason)
+        return reason if has_more and self._selection.offset is not None else None

@@ -1,0 +1,78 @@
+"""The results of `client.queues.board`, as the command and the admin API publish them. Fields may be added, but never renamed or removed."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+State = Literal["running", "retrying", "delayed", "waiting", "dying", "dead"]
+Action = Literal["run-now", "cancel", "resend", "discard"]
+
+
+@dataclass(frozen=True)
+class RecordPlace:
+    topic: str
+    partition: int
+    offset: int
+
+
+@dataclass(frozen=True)
+class JobFacts(RecordPlace):
+    """The state of one job. `attempt`: the one that runs or comes next; of a job that is given up, the last.
+
+    `exception`: the first line of the last failure. `traceback`: only in the answer about one job.
+    `since_ms`: when its worker took it, or when it died. `blocked_by`: the offset of the job that holds its key.
+    """
+
+    state: State
+    attempt: int | None
+    exception: str | None
+    traceback: str | None
+    since_ms: int | None
+    due_ms: int | None = None
+    worker: str | None = None
+    blocked_by: int | None = None
+    letter: RecordPlace | None = None
+
+
+@dataclass(frozen=True)
+class JobFailure:
+    """The jobs whose last exception has one type, by state. The most frequent types have an `example` with its message."""
+
+    exception: str
+    example: str
+    states: dict[State, int]
+
+
+@dataclass(frozen=True)
+class JobSummary:
+    """The jobs of a group by state. `hidden`: topics that are left out, because the user may not read them. The dead may then be unknown."""
+
+    group: str
+    topics: list[str]
+    states: dict[State, int | None]
+    failures: list[JobFailure]
+    hidden: list[str]
+
+
+@dataclass(frozen=True)
+class JobOutcome:
+    """The result of an action. `running`: cancelled jobs that a worker held. `missing`: letters that could not be resent, and stay open."""
+
+    group: str
+    action: Action
+    counted: int
+    changed: int
+    running: int
+    missing: int
+    message: str
+    remarks: list[str]
+
+
+@dataclass(frozen=True)
+class PauseOutcome:
+    """The result of a pause or its end. `jobs`: the unfinished ones that it concerns. `paused_topics`: afterwards; `*` stands for all."""
+
+    group: str
+    jobs: int
+    paused_topics: list[str]

@@ -1,0 +1,118 @@
+"""The output of `kraft-ctl jobs`. A job has one line in a table, also in a pipe, whatever its key or exception contains."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from chronik._command.hints import as_typed
+from chronik._formats.json_jobs import job_to_json
+from chronik._kafka.client.queues.board import STATES, JobRow, JobRows, name_of
+from chronik._kafka.job_reports import JobFacts, JobSummary
+from chronik._kafka.sharing import ALL_TOPICS
+from cli.ctl.exits import Exit
+from cli.ctl.output import Answer, table
+from cli.ctl.times import duration, show_time
+from cli.terminal import ONE_LINE
+
+if TYPE_CHECKING:
+    from cli.ctl.registry import Registry
+
+WIDTHS = {"job": 300, "state": 10, "key": 40, "value": 50, "attempt": 10, "when": 60, "worker": 60, "exception": 100}
+"""The columns of a list, with their most characters."""
+
+
+def unless_hidden(answer: Answer, hidden: list[str]) -> Answer:
+    """An incomplete answer does not exit with 0."""
+    data = answer.data | {"hidden": hidden}
+    if not hidden:
+        return answer._replace(data=data)
+    return Answer(data, [*answer.text, f"left out, because you may not read them: {', '.join(hidden)}"], Exit.DENIED)
+
+
+def pause_line(topics: list[str]) -> str:
+    return "Paused: " + ("all topics" if ALL_TOPICS in topics else ", ".join(topics) or "nothing")
+
+
+def summary(found: JobSummary, paused_topics: list[str] | None) -> Answer:
+    counts = [f"{jobs} {state}" for state, jobs in found.states.items() if jobs or (jobs == 0 and state != "dying")]
+    text = [f"Group {found.group}: {', '.join(counts)}", f"Topics: {', '.join(found.topics) or 'none that you may see'}"]
+    if paused_topics:
+        text.append(pause_line(paused_topics))
+    if found.failures:
+        rows: list[dict[str, Any]] = [dict(one.states.items(), example=one.example.translate(ONE_LINE)) for one in found.failures]
+        columns: dict[str, str] = {state: state.upper() for state in STATES if any(state in row for row in rows)}
+        text += ["", *table(rows, columns | {"example": "EXCEPTION, WITH ONE OF ITS MESSAGES"})]
+        arguments = shlex.join([found.group, "--exception", found.failures[0].exception]).translate(ONE_LINE)
+        text += ["", f"{as_typed('To list them: kraft-ctl jobs')} {arguments}"]
+    return unless_hidden(Answer(asdict(found) | {"paused_topics": paused_topics}, text), found.hidden)
+
+
+def listing(group: str, page: JobRows, hidden: list[str], registry: Registry | None, whole: bool) -> Answer:
+    """`registry`: it decodes keys and values. `whole`: details in place of a table."""
+    rows = page.rows if registry is None else _decoded(page.rows, registry)
+    jobs = [job_to_json(*row) for row in rows]
+    texts = [_texts(row, job["task"]) for row, job in zip(rows, jobs, strict=True)]
+    if not rows:
+        text = ["no jobs match; a key or exception must match as a whole, and finished jobs are not listed"]
+    elif whole:
+        text = _details(rows[0].facts, texts[0])
+    else:
+        cells = [{name: _cut(own[name], width) for name, width in WIDTHS.items()} for own in texts]
+        text = table(cells, {name: name.upper() for name in WIDTHS if any(own[name] for own in cells)})
+    if page.following is not None:
+        text.append(f"These are the first {len(rows)}; --limit shows more.")
+    return unless_hidden(Answer({"group": group, "jobs": jobs, "more": page.following is not None}, text), hidden)
+
+
+def _decoded(rows: list[JobRow], registry: Registry) -> list[JobRow]:
+    from cli.ctl.schema_records import Decoder
+
+    decoder = Decoder(registry)
+    return [JobRow(facts, decoder.as_text(facts.partition, record)) for facts, record in rows]
+
+
+def _texts(row: JobRow, task: dict[str, Any] | None) -> dict[str, str]:
+    facts, record = row
+    value = f"{task['name']}{task['args']} {task['kwargs']}".removesuffix(" {}") if task else _text(record.value)
+    return {
+        "job": name_of(facts),
+        "state": facts.state,
+        "key": _text(record.key),
+        "value": value,
+        "attempt": str(facts.attempt or ""),
+        "when": _when(facts),
+        "worker": facts.worker or "",
+        "exception": facts.exception or "",
+    }
+
+
+def _details(facts: JobFacts, texts: dict[str, str]) -> list[str]:
+    time_ms = facts.since_ms or facts.due_ms
+    more = {"time": show_time(time_ms) if time_ms else "", "letter": name_of(facts.letter) if facts.letter else ""}
+    lines = [f"{name.capitalize() + ':':<11}{text.translate(ONE_LINE)}" for name, text in (texts | more).items() if text]
+    if facts.traceback:
+        lines += ["", *(line.translate(ONE_LINE) for line in facts.traceback.splitlines())]
+    return lines
+
+
+def _when(facts: JobFacts) -> str:
+    now_ms = 1000 * time.time()
+    if facts.blocked_by is not None:
+        return f"after {facts.topic}:{facts.partition}:{facts.blocked_by}"
+    if facts.since_ms:
+        return f"for {duration(max(now_ms - facts.since_ms, 0))}"
+    if facts.due_ms and facts.due_ms > now_ms:
+        return f"in {duration(facts.due_ms - now_ms)}"
+    return "" if facts.state == "dying" else "due"
+
+
+def _text(data: bytes | None) -> str:
+    return (data or b"").decode(errors="backslashreplace")
+
+
+def _cut(text: str, width: int) -> str:
+    shown = text[: width + 1].translate(ONE_LINE)
+    return shown if len(shown) <= width else f"{shown[: width - 3]}..."

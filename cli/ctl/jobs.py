@@ -1,0 +1,180 @@
+"""`kraft-ctl jobs`, and `group pause` and `resume`. They speak only the Kafka protocol, so CHRONIK_URL is all that they need."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TYPE_CHECKING, Annotated, cast
+
+import typer
+
+from cli.ctl import complete
+from cli.ctl.command import RECORDS, Answer, CommandError, Exit, Session, command, usage
+from cli.ctl.exits import reading
+from cli.ctl.output import counted
+
+if TYPE_CHECKING:
+    from chronik._kafka.client.connection.client import Client
+    from chronik._kafka.client.queues.board import Board
+    from chronik._kafka.client.queues.job_plans import Plan
+    from chronik._kafka.client.queues.jobs import Selection
+    from chronik._kafka.job_reports import Action
+
+Group = Annotated[str, typer.Argument(help="Id of the share group.", show_default=False, autocompletion=complete.groups)]
+Topic = Annotated[str | None, typer.Option("--topic", help="Only this topic.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Count the jobs, and change nothing.")]
+
+ROWS = 50
+ACTIONS = {"run-now": "run {} now", "cancel": "cancel {}", "resend": "resend {}", "discard": "discard {}"}
+
+
+def add_to(app: typer.Typer, group_app: typer.Typer) -> None:
+    command(app, "jobs", RECORDS)(jobs)
+    command(group_app, "pause")(pause)
+    command(group_app, "resume")(resume)
+
+
+def jobs(
+    session: Session,
+    group: Group,
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[ACTION] [JOB]", help="run-now, cancel, resend or discard; one job, as in orders:0:17.", show_default=False),
+    ] = None,
+    running: Annotated[bool, typer.Option("--running", help="Jobs that a worker holds.")] = False,
+    retrying: Annotated[bool, typer.Option("--retrying", help="Jobs that have failed, and get another attempt.")] = False,
+    delayed: Annotated[bool, typer.Option("--delayed", help="Jobs that were sent for later.")] = False,
+    waiting: Annotated[bool, typer.Option("--waiting", help="Jobs that wait for a worker, or for their key.")] = False,
+    dead: Annotated[bool, typer.Option("--dead", help="Jobs that are given up, and neither resent nor discarded.")] = False,
+    key: Annotated[str | None, typer.Option("--key", help="Only this key, or this id of a Celery task.")] = None,
+    topic: Topic = None,
+    exception: Annotated[str | None, typer.Option("--exception", help="Only jobs whose last exception has this type.")] = None,
+    limit: Annotated[int | None, typer.Option("--limit", help="List at most so many.", min=1, show_default=str(ROWS))] = None,
+    decode: Annotated[bool, typer.Option("--decode", help="Print keys and values that name a schema of the registry as JSON.")] = False,
+    dry_run: DryRun = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+) -> Answer:
+    """Find and repair the jobs of a queue.
+
+    With only a group, it counts jobs and failures. A state, --key or --exception lists jobs, and JOB shows one with its traceback.
+    An ACTION counts the jobs that match, asks, and changes just those.
+    """
+    from chronik._kafka.client.queues.board import STATES, Board
+    from cli.ctl import job_output
+
+    action, job = _action_and_job(words or [])
+    if action and limit:
+        raise usage("--limit is for lists, and an action changes all jobs that match; name one job, or use --key")
+    flags = {"running": running, "retrying": retrying, "delayed": delayed, "waiting": waiting, "dying": dead, "dead": dead}
+    states = tuple(state for state in STATES if flags[state])
+    with session.kafka() as client:
+        board = Board(client, group, _selection(job, topic, key, exception), states or STATES)
+        if action:
+            return _act(session, client, _plan(board, action, job), board.hidden, dry_run, yes)
+        if not states and (job, key, exception, limit) == (None, None, None, None):
+            return job_output.summary(board.summary(), _known_pauses(client, group))
+        page = board.page(limit or ROWS)
+    if job and not page.rows and not board.hidden:
+        raise CommandError(Exit.NOT_FOUND, f"group {group} has no such job at {job}; it may be finished or cancelled")
+    return job_output.listing(group, page, board.hidden, session.registry() if decode else None, whole=job is not None)
+
+
+def _action_and_job(words: list[str]) -> tuple[Action | None, str | None]:
+    places = [word for word in words if ":" in word]
+    actions = [word for word in words if word not in places]
+    for word in actions:
+        if word not in ACTIONS:
+            raise usage(f"'{word}' is neither an action ({', '.join(ACTIONS)}) nor a job, as in orders:0:17; the group comes first")
+    if len(actions) > 1 or len(places) > 1:
+        raise usage("name at most one action and one job; --key and --exception choose several jobs")
+    return cast("Action | None", next(iter(actions), None)), next(iter(places), None)
+
+
+def _selection(job: str | None, topic: str | None, key: str | None, exception: str | None) -> Selection:
+    from chronik._kafka.client.queues.board import read_place
+    from chronik._kafka.client.queues.jobs import Selection
+
+    if "" in (topic, exception):
+        raise usage("--topic and --exception must not be empty; leave them out to choose all")
+    key_bytes = None if key is None else os.fsencode(key)
+    if job is None:
+        return Selection(topic=topic, key=key_bytes, exception=exception)
+    with reading("JOB"):
+        place = read_place(job)
+    if topic not in (None, place.topic):
+        raise usage(f"the job {job} is not in the topic {topic}; leave out --topic")
+    return Selection(**place._asdict(), key=key_bytes, exception=exception)
+
+
+def _plan(board: Board, action: Action, job: str | None) -> Plan:
+    with reading("ACTION"):
+        plan = board.plan(action)
+    if job and not plan.size and not board.hidden:
+        rows = board.page(1).rows
+        state = rows[0].facts.state if rows else "finished or unknown, or does not match the flags"
+        raise CommandError(Exit.NOT_FOUND, f"cannot {ACTIONS[action].format(job)}: it is {state}")
+    return plan
+
+
+def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_run: bool, yes: bool) -> Answer:
+    from dataclasses import asdict
+
+    from cli.ctl.job_output import unless_hidden
+
+    intent = ACTIONS[plan.action].format(f"{counted(plan.size, 'job')} of group {plan.group}")
+    data = {"group": plan.group, "action": plan.action, "dry_run": dry_run, "counted": plan.size, "changed": 0}
+    if dry_run:
+        return unless_hidden(Answer(data, [f"dry run: would {intent}"]), hidden)
+    if plan.size:
+        if not yes and not sys.stdin.isatty():
+            raise usage(f"this would {intent}; repeat it with --yes")
+        session.confirm(f"{intent[0].upper()}{intent[1:]}?", yes)
+    outcome = plan.apply(client)
+    text = [outcome.message, *outcome.remarks] if plan.size else ["no job matches; nothing was changed"]
+    return unless_hidden(Answer(data | asdict(outcome), text, Exit.FAILED if outcome.missing else Exit.OK), hidden)
+
+
+def _known_pauses(client: Client, group: str) -> list[str] | None:
+    """None for a user who may not describe the group's settings."""
+    from chronik._kafka.client.errors import DENIED, RefusedError
+    from chronik._kafka.client.queues.pausing import paused_topics
+
+    try:
+        return paused_topics(client, group)
+    except RefusedError as error:
+        if error.code not in DENIED:
+            raise
+        return None
+
+
+def pause(session: Session, group: Group, topic: Topic = None, dry_run: DryRun = False) -> Answer:
+    """Give the workers of a share group no further jobs.
+
+    They finish the jobs that they hold. Producers can still send.
+    """
+    return _set_paused(session, group, topic, dry_run, paused=True)
+
+
+def resume(session: Session, group: Group, topic: Topic = None, dry_run: DryRun = False) -> Answer:
+    """End the pause of a share group.
+
+    With --topic, its other topics stay as they are.
+    """
+    return _set_paused(session, group, topic, dry_run, paused=False)
+
+
+def _set_paused(session: Session, group: str, topic: str | None, dry_run: bool, paused: bool) -> Answer:
+    from dataclasses import asdict
+
+    from chronik._kafka.client.queues.pausing import set_paused
+    from cli.ctl.job_output import pause_line
+
+    if not dry_run:
+        session.confirm("", yes=True)  # it can be undone, so this only names a cluster from CHRONIK_URL
+    with session.kafka() as client:
+        done = set_paused(client, group, topic, paused, dry_run)
+    verb = "pause" if paused else "resume"
+    subject = f"topic {topic} of group {group}" if topic else f"group {group}"
+    deed = f"dry run: would {verb}" if dry_run else f"{verb}d"
+    text = [f"{deed} {subject}, with {counted(done.jobs, 'unfinished job')}", pause_line(done.paused_topics)]
+    return Answer(asdict(done) | {"dry_run": dry_run}, text)

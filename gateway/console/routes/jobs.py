@@ -1,0 +1,108 @@
+"""The jobs of share groups. The console and the admin API (`admin_api.jobs`) differ only in how they show a record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Query, Response
+
+from admin_api.job_models import JobFilter, JobIntent, JobPlan, JobScope, JobSearch
+from chronik._formats import exact_json
+from chronik._formats.json_jobs import job_to_json
+from chronik._kafka.client.queues import letters
+from chronik._kafka.client.queues.board import STATES, Board
+from chronik._kafka.client.queues.job_plans import Plan
+from chronik._kafka.client.queues.jobs import Place, Selection
+from chronik._kafka.client.queues.pausing import set_paused
+from chronik._kafka.dead_letters import origin_of
+from chronik._kafka.job_reports import JobFacts
+from chronik._kafka.records.reader import Record
+from gateway.console.display import Display
+from gateway.console.reading import read_one
+from gateway.console.routes.producing import NewRecord, Stored
+from gateway.console.routes.records import PREVIEW_CHARACTERS, SEARCH_S, row_of
+from gateway.console.visit import Changing, Reading, Visit, answer
+from gateway.node import Refused
+
+routes = APIRouter()
+admin_routes = APIRouter()
+
+
+class EditedLetter(NewRecord):
+    letter: Stored
+
+
+def _board(visit: Visit, wanted: JobFilter) -> Board:
+    key = None if wanted.key is None else wanted.key.encode()
+    selection = Selection(topic=wanted.topic, partition=wanted.partition, offset=wanted.offset, key=key, exception=wanted.exception)
+    return Board(visit.client, wanted.group, selection, (wanted.state,) if wanted.state else STATES)
+
+
+def _page(visit: Visit, search: JobSearch, show: Callable[[JobFacts, Record], dict[str, Any]]) -> dict[str, Any]:
+    board = _board(visit, search)
+    rows, following = board.page(search.limit, search.start, SEARCH_S)
+    return {"jobs": [show(*row) for row in rows], "next": following, "hidden": board.hidden}
+
+
+@routes.get("/jobs")
+def previews(visit: Reading, search: Annotated[JobSearch, Query()]) -> Response:
+    display = Display(visit)
+    return answer(_page(visit, search, lambda facts, record: row_of(display, facts.partition, record, PREVIEW_CHARACTERS) | asdict(facts)))
+
+
+@admin_routes.get("/jobs")
+def whole_jobs(visit: Reading, search: Annotated[JobSearch, Query()]) -> Response:
+    display = Display(visit)
+    page = _page(visit, search, lambda facts, record: job_to_json(facts, record) | display.decoded_fields(record))
+    return Response(exact_json.encode(page), media_type="application/json")
+
+
+@admin_routes.get("/jobs/summary")
+def summary(visit: Reading, scope: Annotated[JobScope, Query()]) -> Response:
+    return answer(Board(visit.client, scope.group, Selection(topic=scope.topic)).summary())
+
+
+@routes.get("/jobs/plan")
+@admin_routes.get("/jobs/plan")
+def plan(visit: Reading, intent: Annotated[JobIntent, Query()]) -> JobPlan:
+    board = _board(visit, intent)
+    found = board.plan(intent.action)
+    return JobPlan(group=found.group, action=found.action, jobs=found.size, hidden=board.hidden, plan=found.packed())
+
+
+@routes.post("/jobs/apply")
+@admin_routes.post("/jobs/apply")
+def apply(visit: Changing, body: JobPlan) -> Response:
+    return answer(Plan.unpack(body.plan, body.group, body.action).apply(visit.client))
+
+
+@routes.post("/jobs/edit")
+def resend_edited(visit: Changing, body: EditedLetter) -> Response:
+    """The job goes where the letter has come from, and the letter is closed."""
+    client = visit.client
+    place = body.letter.model_dump()
+    origin = origin_of(read_one(client, **place))
+    if origin is None:
+        raise ValueError("this record is no dead letter")
+    edited = Display(visit).typed_record(origin.topic, body.key, body.value, body.headers)
+    targets = letters.LetterList(client, origin.group, Selection(**place)).targets()
+    done = letters.resend(client, origin.group, targets, edited)
+    if done.missing:
+        raise Refused("stale", f"group {origin.group} no longer reads {origin.topic}", "start its worker, or discard the letter")
+    if done.last_place is None:
+        raise Refused("stale", "this letter was already resent or discarded", "your change was not sent")
+    return answer(Place(*done.last_place)._asdict())
+
+
+@routes.post("/jobs/pause")
+@admin_routes.post("/jobs/pause")
+def pause(visit: Changing, body: JobScope) -> Response:
+    return answer(set_paused(visit.client, body.group, body.topic, paused=True))
+
+
+@routes.post("/jobs/resume")
+@admin_routes.post("/jobs/resume")
+def resume(visit: Changing, body: JobScope) -> Response:
+    return answer(set_paused(visit.client, body.group, body.topic, paused=False))

@@ -1,0 +1,108 @@
+"""A developer on call finds and repairs jobs in Chromium, only by what the pages offer."""
+
+from contextlib import closing
+
+import pytest
+from confluent_kafka import ShareConsumer
+from playwright.sync_api import expect
+
+from benchmarks.browser import chromium
+from chronik._kafka.client.administration import share_groups, topics
+from tests.integration.console import MARKS, opened
+from tests.integration.jobs import ENVIRONMENT, HOSTILE, client_of, data, send, shop
+from tests.processes import ProcessCluster, wait_until
+
+pytestmark = MARKS
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("console"), 1, ENVIRONMENT) as made:
+        yield made
+    assert made.surprises() == []
+
+
+@pytest.fixture(scope="module")
+def console(cluster):
+    with chromium() as browser, opened(browser, f"http://127.0.0.1:{cluster.nodes[1].admin}") as made:
+        yield made
+
+
+def tab(console, name):
+    return console.page.get_by_label("States").get_by_role("link", name=name)
+
+
+def test_failing_jobs_are_found_and_repaired(console, cluster, tmp_path):
+    page = console.page
+    with shop(cluster, tmp_path) as notes:
+        console.open("")
+        troubled = page.get_by_label("Groups that need attention")
+        expect(troubled).to_contain_text("failing")
+        console.photograph("jobs overview")
+        troubled.get_by_role("link", name="billing").click()
+        expect(tab(console, "Dead 3")).to_have_attribute("aria-current", "page")
+        expect(console.row("orders:0:5")).to_contain_text("unknown card in typo <img src=x")
+        expect(page.locator("main img")).to_have_count(0)
+        console.act("Discard", within=console.row("orders:0:5"))
+        tab(console, "All 7").click()
+        expect(console.row("slow")).to_contain_text("bill")
+        expect(page.locator(".chart canvas")).to_be_visible()
+        expect(page.locator(".toast")).to_have_count(0)
+        console.photograph("jobs all")
+
+        console.fill({"Key or task id": "bob"})
+        console.button("Find").click()
+        expect(console.row("orders:0:")).to_have_count(1)
+        console.button("dead").click()
+        console.sees("Dead letter of billing open")
+        console.photograph("jobs letter")
+        console.act("Edit and resend", {"Value": "corrected"})
+        wait_until("the corrected order", lambda: "billed corrected" in notes())
+
+        console.open("topics/orders?open=0-0")
+        console.sees("billing retrying attempt 2", "shipping finished")
+        console.photograph("jobs record")
+        page.get_by_label("State in each group").get_by_role("link", name="billing").click()
+        page.get_by_role("link", name="ConnectionError").click()
+        expect(tab(console, "All 1")).to_be_visible()
+        console.button("retrying").click()
+        expect(page.locator(".traceback")).to_contain_text("in bill")
+        console.photograph("jobs traceback")
+        (tmp_path / "mended").touch()
+        console.act("Run all now")
+        console.button("ConnectionError").click()
+        console.act("Resend all")
+        console.sees("Resent 1 job.")
+        console.act("Cancel", within=console.row("slow"))
+        console.sees("A worker already had 1 of them", "No failures")
+        send(cluster, "orders", ("zoe", "last"))
+        wait_until("the rest", lambda: {"billed cake", "billed typo 2", "shipped last"} <= set(notes()))
+        assert "shipped corrected" not in notes() and "billed typo 1" not in notes() and len(set(notes())) == len(notes())
+
+
+def test_an_action_spares_jobs_that_arrive_after_the_count(console, cluster):
+    with client_of(cluster) as client:
+        for name in ("mails", "texts"):
+            topics.create(client, name, 1, 1, {})
+        share_groups.reset(client, "senders", {("mails", 0): 0, ("texts", 0): 0})
+    send(cluster, "mails", *[("ada", f"mail {number}") for number in range(30)])
+    console.open("groups/senders/waiting")
+    console.button("Next").click()
+    expect(console.row("mails:0:")).to_have_count(5)
+    console.act("Pause")
+    console.sees("Paused: all topics")
+    console.act("Resume", {"Topic": "mails"})
+    console.sees("Paused: texts")
+    console.button("Cancel all").click()
+    expect(console.button("Cancel 30 jobs")).to_be_visible()
+    send(cluster, "mails", ("ada", "new"))
+    console.photograph("jobs count")
+    console.button("Cancel 30 jobs").click()
+    console.sees("Cancelled 30 jobs.")
+    assert [job["value"] for job in data(cluster, "jobs senders --waiting")["jobs"]] == ["new"]
+    with closing(ShareConsumer({"bootstrap.servers": cluster.bootstrap, "group.id": "senders", "client.id": HOSTILE})) as consumer:
+        consumer.subscribe(["mails"])
+        wait_until("the job", lambda: consumer.poll(0.5))
+        tab(console, "Running").click()
+        expect(console.row("mails:0:30")).to_contain_text("<img src=x onerror=alert(1)>")
+        expect(console.page.locator("main img")).to_have_count(0)

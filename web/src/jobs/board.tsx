@@ -1,0 +1,110 @@
+// The jobs of a share group: failures by exception, tabs by state, and filters.
+import { X } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { count, sentence, sum } from "../format";
+import { link, setQuery, useRoute, withQuery } from "../router";
+import { valuesOf } from "../ui/forms";
+import { Badge, Card } from "../ui/layout";
+import { Empty } from "../ui/states";
+import { type Column, Table } from "../ui/table";
+import { JobActions } from "./actions";
+import type { Failure, Filter, State, Summary } from "./search";
+import { JobTable } from "./table";
+
+const STATES: State[] = ["running", "retrying", "delayed", "waiting", "dying", "dead"];
+const URGENT: State[] = ["dead", "dying", "retrying"];
+
+export function Failures({ group, failures }: { group: string; failures: Failure[] }) {
+  const linkTo = ({ exception }: Failure, tab: string) => withQuery(link("groups", group, tab), { exception });
+  const name = (row: Failure) => (
+    <>
+      <a href={linkTo(row, "all")}>{row.exception}</a>{" "}
+      <small class="muted" title={row.example}>
+        {row.example.slice(row.exception.length + 1)}
+      </small>
+    </>
+  );
+  const counts = STATES.filter((state) => failures.some((row) => row.states[state])).map(
+    (state): Column<Failure> => ({
+      title: sentence(state),
+      show: (row) => row.states[state] && <a href={linkTo(row, state)}>{count(row.states[state])}</a>,
+      class: "right",
+    }),
+  );
+  return (
+    <Card title="Failures">
+      <div class="jobs failures short">
+        <Table
+          rows={failures}
+          columns={[{ title: "Exception", show: name, class: "clip" }, ...counts]}
+          id={(row) => row.exception}
+          open={(row) => location.assign(linkTo(row, "all"))}
+          empty={<Empty title="No failures">Jobs that retry or are dead appear here, by exception.</Empty>}
+        />
+      </div>
+    </Card>
+  );
+}
+
+export function Board({ group, summary, mayAct }: { group: string; summary: Summary; mayAct: boolean }) {
+  const { path, query } = useRoute();
+  const { key, exception, topic, partition, offset } = query;
+  const [firstTab] = useState(URGENT.find((state) => summary.states[state]) ?? "all");
+  const state = STATES.find((one) => one === (path[2] ?? firstTab));
+  const filter: Filter = { group, state, key, exception, topic, partition, offset };
+  const counts: Partial<Summary["states"]> = exception ? (summary.failures.find((row) => row.exception === exception)?.states ?? {}) : summary.states;
+  const kept = { key, exception, topic: offset ? undefined : topic };
+
+  function tab(own?: State) {
+    const jobs = own ? counts[own] : sum(Object.values(counts));
+    const isUrgent = own && jobs && URGENT.includes(own);
+    return (
+      <a key={own} href={withQuery(link("groups", group, own ?? "all"), kept)} aria-current={own === state ? "page" : undefined}>
+        {sentence(own ?? "all")} {!kept.key && !kept.topic && jobs !== null && <Badge tone={isUrgent ? "bad" : "plain"}>{count(jobs ?? 0)}</Badge>}
+      </a>
+    );
+  }
+  return (
+    <section class="card board" aria-label="Jobs">
+      <nav class="tabs" aria-label="States">
+        {tab()}
+        {STATES.filter((one) => one !== "dying" || counts.dying || one === state).map(tab)}
+      </nav>
+      <div class="toolbar">
+        <Filters key={key} filter={filter} topics={summary.topics} />
+        <div class="row">{mayAct && !offset && <JobActions filter={filter} states={state ? [state] : STATES.filter((one) => counts[one])} />}</div>
+      </div>
+      <JobTable key={JSON.stringify(filter)} filter={filter} mayAct={mayAct} />
+    </section>
+  );
+}
+
+function Filters({ filter: { group, key, exception, topic, partition, offset }, topics }: { filter: Filter; topics: string[] }) {
+  /** Who looks for a key does not know the state of its jobs. */
+  function find(event: Event) {
+    event.preventDefault();
+    location.assign(withQuery(link("groups", group, "all"), valuesOf(event.target as HTMLFormElement)));
+  }
+  const chip = (text: string, cleared: Record<string, string>) => (
+    <button type="button" aria-pressed="true" title="Remove this filter" onClick={() => setQuery(cleared)}>
+      {text} <X />
+    </button>
+  );
+  return (
+    <form class="row" onSubmit={find}>
+      <input type="search" name="key" aria-label="Key or task id" placeholder="Key or task id" defaultValue={key} spellcheck={false} />
+      <button type="submit">Find</button>
+      {topics.length > 1 && !offset && (
+        <select name="topic" aria-label="Only the topic" value={topic ?? ""} onChange={(event) => setQuery({ topic: event.currentTarget.value })}>
+          <option value="">All topics</option>
+          {topics.map((name) => (
+            <option key={name}>{name}</option>
+          ))}
+        </select>
+      )}
+      {key && chip(key, { key: "" })}
+      {exception && chip(exception, { exception: "" })}
+      {offset && chip(`${topic}:${partition}:${offset}`, { topic: "", partition: "", offset: "" })}
+    </form>
+  );
+}

@@ -1,0 +1,83 @@
+// The upper part of a share group's page.
+import { compact, counted } from "../format";
+import { Chart } from "../ui/chart";
+import { Notice } from "../ui/states";
+import { Hidden } from "./actions";
+import { Board, Failures } from "./board";
+import type { Summary } from "./search";
+
+/** Time in ms, totals of done jobs and of failed attempts, and waiting jobs. */
+type Point = [number, number, number, number];
+/** `problem`: why there is no `summary`. */
+export type Queue = {
+  summary?: Summary;
+  problem?: string;
+  letter_topic: string | null;
+  history: Point[];
+  paused_topics: string[];
+  waiting: { topic: string; records: number; reason: string }[];
+  problems: { reason: string; action: string }[];
+};
+
+const OBSTACLES: Record<string, string> = {
+  never_read: "no worker has ever read this topic; check its name, or start one",
+  no_members: "no worker reads this topic; start one",
+  long_running: "workers hold them, but finish nothing; see the tab Running",
+};
+
+/** The growth of a total in the minute before each point. */
+function perMinute(history: Point[], total: 1 | 2): number[] {
+  return history.map((point) => {
+    const before = history.findLast(([timeMs]) => timeMs <= point[0] - 60_000) ?? history[0] ?? point;
+    return Math.round((point[total] - before[total]) / Math.max(1, (point[0] - before[0]) / 60_000));
+  });
+}
+
+export function QueueView({
+  group,
+  mayAct,
+  summary,
+  problem,
+  history,
+  paused_topics,
+  waiting,
+  problems,
+}: Queue & { group: string; mayAct: boolean }) {
+  const lines = { waiting: history.map((point) => point[3]), "done/min": perMinute(history, 1), "failed/min": perMinute(history, 2) };
+  return (
+    <>
+      {paused_topics.length > 0 && (
+        <Notice tone="accent" title={`Paused: ${paused_topics.includes("*") ? "all topics" : paused_topics.join(", ")}`}>
+          Workers get none of these jobs until you press Resume.
+        </Notice>
+      )}
+      {waiting.map(({ topic, records, reason }) => (
+        <Notice
+          key={topic + reason}
+          tone="warn"
+          title={`${counted(records, "job")} in ${topic}: ${OBSTACLES[reason] ?? `${reason.replaceAll("_", " ")}; chronik lag says what to do`}`}
+        />
+      ))}
+      {problems.map(({ reason, action }) => (
+        <Notice key={reason} tone="bad" title={reason}>
+          Next step: {action}
+        </Notice>
+      ))}
+      {problem && (
+        <Notice tone="warn" title="The jobs cannot be listed">
+          {problem}
+        </Notice>
+      )}
+      {summary && (
+        <>
+          <Hidden names={summary.hidden} />
+          <div class="columns">
+            <Failures group={group} failures={summary.failures} />
+            <Chart title="Activity" times={history.map(([timeMs]) => timeMs / 1000)} lines={lines} format={compact} />
+          </div>
+          <Board group={group} summary={summary} mayAct={mayAct} />
+        </>
+      )}
+    </>
+  );
+}

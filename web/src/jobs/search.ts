@@ -1,0 +1,75 @@
+// The jobs of a share group, and the hook that finds a page of them.
+import { useEffect, useState } from "preact/hooks";
+import { apiUrl, asApiError, CHANGED, REFRESH_MS, type Resource, request } from "../api";
+import type { Long } from "../json";
+import type { Place, Row } from "../records/search";
+import { link, withQuery } from "../router";
+
+const PAGE_ROWS = 25;
+/** A search rests so many times as long as it has taken. */
+const REST_FACTOR = 10;
+
+export type State = "running" | "retrying" | "delayed" | "waiting" | "dying" | "dead";
+/** `blocked_by`: the offset of the job that holds its key. `letter`: the place of its dead letter. */
+export type Facts = Place & {
+  state: State;
+  attempt: number | null;
+  due_ms: Long | null;
+  exception: string | null;
+  traceback: string | null;
+  worker: string | null;
+  since_ms: Long | null;
+  blocked_by: Long | null;
+  letter: Place | null;
+};
+export type Job = Row & Facts;
+export type Filter = { group: string } & Partial<Record<"state" | "key" | "exception" | "topic", string> & Record<"partition" | "offset", Long>>;
+export type Failure = { exception: string; example: string; states: Partial<Record<State, number>> };
+/** `hidden`: what the user may not read. */
+export type Summary = { topics: string[]; states: Record<State, number | null>; failures: Failure[]; hidden: string[] };
+type Found = { jobs: Job[]; next: string | null };
+
+export const placeOf = ({ topic, partition, offset }: Place): Place => ({ topic, partition, offset });
+export const nameOf = ({ topic, partition, offset }: Place) => `${topic}:${partition}:${offset}`;
+export const jobLink = (group: string, place: Place) => withQuery(link("groups", group, "all"), { ...placeOf(place), open: nameOf(place) });
+
+/** The page that begins at `start`. It stands still while a dialog is open, which would otherwise vanish with its row. */
+export function useJobs(filter: Filter, start?: string): Resource<Found> & { searching?: boolean } {
+  const [state, setState] = useState<Resource<Found> & { searching?: boolean }>({});
+  useEffect(() => {
+    let newest = 0;
+    let timer = 0;
+    const isHeld = () => document.hidden || document.querySelector("dialog[open]");
+    async function search(own: number, isRefresh: boolean): Promise<Found> {
+      let data = await request<Found>(apiUrl("jobs", { ...filter, start, limit: PAGE_ROWS }));
+      while (own === newest && data.next && data.jobs.length < PAGE_ROWS) {
+        if (!isRefresh) setState({ data, searching: true });
+        const more: Found = await request(apiUrl("jobs", { ...filter, start: data.next, limit: PAGE_ROWS - data.jobs.length }));
+        data = { ...more, jobs: [...data.jobs, ...more.jobs] };
+      }
+      return data;
+    }
+    async function load(isRefresh: boolean) {
+      const own = ++newest;
+      const started = performance.now();
+      const isWanted = () => own === newest && !(isRefresh && isHeld());
+      clearTimeout(timer);
+      if (isWanted())
+        await search(own, isRefresh).then(
+          (data) => isWanted() && setState({ data }),
+          (error) => isWanted() && setState(({ data }) => ({ data, error: asApiError(error) })),
+        );
+      if (own === newest) timer = setTimeout(() => load(true), Math.max(REFRESH_MS, REST_FACTOR * (performance.now() - started)));
+    }
+    const reload = () => load(false);
+    setState({});
+    reload();
+    addEventListener(CHANGED, reload);
+    return () => {
+      newest += 1;
+      clearTimeout(timer);
+      removeEventListener(CHANGED, reload);
+    };
+  }, [apiUrl("jobs", { ...filter, start })]);
+  return state;
+}
