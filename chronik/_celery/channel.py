@@ -14,7 +14,7 @@ from amqp.exceptions import RecoverableConnectionError
 from kombu.transport.base import StdChannel
 
 from chronik._celery.bindings import PRIVATE
-from chronik._celery.envelope import Envelope, from_record
+from chronik._celery.envelope import Envelope, from_record, is_early
 from chronik._celery.inboxes import Inbox
 from chronik._celery.provisioning import Provisioner, ensure_group, ensure_topic
 from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
@@ -255,6 +255,8 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
 
     def _from_job(self, consumer: ShareConsumer, job: Job, queue: str, no_ack: bool) -> Message:
         message = self._message(job.record, queue, is_redelivered=job.delivery > 1 or job.ending > Ending.NONE)
+        if message.headers.get("eta") and is_early(job.record, round(1000 * time.time())):
+            message.headers["eta"] = None  # otherwise the worker would wait for it
         if no_ack:
             consumer.settle(job, Verdict.ACCEPT)
             return message

@@ -12,8 +12,12 @@ from celery.exceptions import Retry
 from kombu.utils import json
 
 from chronik._kafka.client.queues.reports import retry_headers
+from chronik._kafka.holds import held_until_ms
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import DELIVER_AT
+
+CLOCK_DIFFERENCE_MS = 2_000
+"""For so long, a worker still waits for a task that the broker has found due."""
 
 
 @dataclass(slots=True)
@@ -83,6 +87,14 @@ def _load(text: bytes) -> Any:
 
 def _bytes(text: object) -> bytes | None:
     return None if text is None else str(text).encode(errors="replace")
+
+
+def is_early(record: Record, now_ms: int) -> bool:
+    """Whether a queue has delivered it before its time, as it does after `chronik jobs run-now`."""
+    try:
+        return held_until_ms(record.headers) > now_ms + CLOCK_DIFFERENCE_MS
+    except ValueError:
+        return False
 
 
 def _due(eta: object) -> bytes | None:
