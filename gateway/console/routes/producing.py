@@ -8,15 +8,13 @@ from typing import Any
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
-from chronik._formats import exact_json
-from chronik._formats.json_records import from_json
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.client.queues import letters
 from chronik._kafka.client.queues.jobs import Place, Selection
 from chronik._kafka.dead_letters import Origin, has_content, origin_of, resent
 from chronik._kafka.records.reader import Record
-from gateway.console.display import PARTS, Display, Typed, schema_header
+from gateway.console.display import PARTS, Display, Typed
 from gateway.console.reading import read_one
 from gateway.console.visit import Changing, Int, Long, Name, Reading, answer
 from gateway.registry.errors import RegistryError
@@ -62,14 +60,7 @@ def schemas(visit: Reading, topic: Name) -> Response:
 
 @routes.post("/records/produce")
 def produce(visit: Changing, body: NewRecord) -> Response:
-    try:
-        headers = from_json({"headers": exact_json.loads(body.headers.strip() or "[]")}, 0).headers
-    except (ValueError, RecursionError):
-        raise ValueError('the headers are invalid; write them as in {"source": "console"}') from None
-    outdated = {schema_header(part) for part in PARTS if getattr(body, part).format == "schema"}  # the data itself now names its schema
-    display = Display(visit)
-    key, value = (display.encode(getattr(body, part), body.topic, part) for part in PARTS)
-    return _write(visit.client, body.topic, body.partition, Record(0, 0, key, value, tuple(one for one in headers if one[0] not in outdated)))
+    return _write(visit.client, body.topic, body.partition, Display(visit).typed_record(body.topic, body.key, body.value, body.headers))
 
 
 @routes.post("/record/resend")
