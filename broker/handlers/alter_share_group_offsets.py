@@ -10,16 +10,17 @@ from broker.metadata.image import TopicImage
 from broker.network.request import Request
 from broker.serving.api import Api, only_code
 from broker.serving.groups import with_group_kinds
-from broker.serving.permissions import GROUP_MEMBER, Rule, each_topic
+from broker.serving.permissions import Access, Limited, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.shares import readable_topic
+from chronik._kafka.dead_letters import PROGRESS_SUFFIX
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.jobs import JobAction, LetterAction
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponsePartition as PartitionResult
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponseTopic as TopicResult
-from chronik._kafka.security.acls import Operation
+from chronik._kafka.security.acls import Operation, Resource
 from wal.entry import GroupId
 
 ACTIONS = (*JobAction, *LetterAction)
@@ -70,6 +71,14 @@ async def _change_jobs(services: Services, request: Request, body: AlterShareGro
     return AlterShareGroupOffsetsResponse(changed_jobs=touched.jobs, running_jobs=touched.running)
 
 
+def _check_group(access: Access, body: AlterShareGroupOffsetsRequest) -> Limited:
+    """The right with which 0.5.0 resends letters is still enough for that."""
+    only_resends = [change.action for change in body.job_changes] == [LetterAction.RESEND]
+    may_resend = only_resends and access.rights.may(Operation.READ, Resource.GROUP, body.group_id + PROGRESS_SUFFIX)
+    access.need(Operation.DESCRIBE if may_resend else Operation.READ, Resource.GROUP, body.group_id)
+    return body, None
+
+
 def on_error(body: AlterShareGroupOffsetsRequest, code: int, message: str) -> AlterShareGroupOffsetsResponse:
     response = AlterShareGroupOffsetsResponse(error_code=code, error_message=message or None)
     for topic in body.topics if code == ErrorCode.TOPIC_AUTHORIZATION_FAILED else ():
@@ -82,7 +91,7 @@ API = Api(
     AlterShareGroupOffsetsRequest,
     AlterShareGroupOffsetsResponse,
     versions=(0, 0),
-    rights=Rule(GROUP_MEMBER.whole, each=each_topic(Operation.READ, "responses", "topic_name")),
+    rights=Rule(limit=_check_group, each=each_topic(Operation.READ, "responses", "topic_name"), text="READ on the group; READ on each topic"),
     handler=returning(handle),
     on_error=on_error,
     error_body=only_code(AlterShareGroupOffsetsResponse),

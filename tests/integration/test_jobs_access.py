@@ -18,6 +18,7 @@ SECURED = {"super.users": "User:admin", "authorizer.class.name": "StandardAuthor
 RIGHTS = {
     "viewer": {Resource.GROUP: [Operation.DESCRIBE], Resource.TOPIC: [Operation.DESCRIBE]},
     "reader": {Resource.GROUP: [Operation.DESCRIBE], Resource.TOPIC: [Operation.READ]},
+    "resender": {Resource.GROUP: [Operation.DESCRIBE], Resource.TOPIC: [Operation.READ, Operation.WRITE]},
     "oncall": {Resource.GROUP: [Operation.READ, Operation.ALTER_CONFIGS], Resource.TOPIC: [Operation.READ, Operation.WRITE]},
 }
 PRIVATE = ('"ada"', '"bob"', "ConnectionError", "gateway refused", "unknown card")
@@ -42,6 +43,7 @@ def cluster(folder):
             for user, rights in RIGHTS.items():
                 for resource, operations in rights.items():
                     acls.add(client, [Acl(resource, "*", Pattern.LITERAL, f"User:{user}", "*", one, Permission.ALLOW) for one in operations])
+            acls.add(client, [Acl(Resource.GROUP, "billing.resent", Pattern.LITERAL, "User:resender", "*", Operation.READ, Permission.ALLOW)])
         yield made
 
 
@@ -88,6 +90,7 @@ def test_an_action_needs_its_right_and_is_audited(cluster, folder, action, key):
     for prefix in ("/admin", "/console/api"):
         assert [request(cluster, user, f"{prefix}/jobs/apply", plan).status_code for user in (None, "viewer", "reader")] == [401, 403, 403]
     assert request(cluster, "oncall", "/admin/jobs/apply", plan).json()["changed"] == 1
+    assert request(cluster, "resender", "/admin/jobs/apply", plan).status_code == (200 if action == "resend" else 403)
     expected = {"AlterShareGroupOffsets", "POST /admin/jobs/apply"}
     wait_until("the audit log", lambda: {name for name, text in audited(folder) if f'"action": "{action}"' in text} == expected)
 
