@@ -116,7 +116,7 @@ OPERATOR_MUTANTS = {
     "operators: a cancellation is not replicated": Mutant(_cancelled_only_on_the_leader),
     "operators: the next job is cancelled, too": Mutant(_neighbour_is_cancelled, "LostFromQueue", options=_SHORT),
     "operators: a job that should run now is dropped": Mutant(_hastened_job_is_dropped, "LostFromQueue", options=_SHORT),
-    "operators: a pause is ignored": Mutant(lambda: [(ShareSettings, "pauses", lambda *_: False)], "DeliveredInAPause", options=_SHORT),
+    "operators: a pause is ignored": Mutant(lambda: [(ShareSettings, "pauses", lambda *_: False)], "DeliveredInAPause", seed=1, options=_SHORT),
 }
 
 
