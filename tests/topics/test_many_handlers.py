@@ -3,12 +3,15 @@
 import asyncio
 import logging
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
+from urllib.parse import urlsplit
 
+import kombu
 import psutil
 import pytest
 
 import chronik
+import chronik.celery
 from chronik._cluster import redirection
 from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from tests.conditions import until
@@ -101,6 +104,18 @@ async def test_a_shared_connection_renews_its_login(kafka, caplog):
     end_s = now_s() + 8
     await take_turns(None, lambda _: now_s() > end_s)
     assert "is lost" not in caplog.text
+
+
+@pytest.mark.chronik(tls="mutual", acls=True)
+def test_consumers_with_different_certificates_each_have_their_own_rights(kafka):
+    with ExitStack() as stack:
+        for user in ("shop", "mail"):
+            kafka.allow(user, "all", topic=user, group=user, prefix=True)
+            kafka.allow(user, "all", topic=f"dlq.{user}", prefix=True)
+            url = urlsplit(kafka.celery_url(user))._replace(path=f"/{user}").geturl()
+            queue = stack.enter_context(kombu.Connection(url)).SimpleQueue("jobs")
+            queue.put(user)
+            assert queue.get(timeout=PATIENCE_S).payload == user
 
 
 @pytest.mark.chronik(settings=FOR_EVER)

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 from chronik._clock import monotonic
 from chronik._forks import PerProcess, abandon_after_fork
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.connection.metadata import MetadataCache
 from chronik._kafka.client.connection.pool import ClientPool
 from chronik._kafka.client.connection.wakeup import Wakeup
@@ -63,9 +64,9 @@ class Seat:
         self._loop: ShareLoop | None = None
 
     def join(self, client: Client) -> None:
-        """Clients with the same cache and timeout share a loop. They have the same login, too."""
+        """Clients with the same cache, login, TLS context and timeout share a loop. A certificate names a user, too."""
         registry = _registry.get()
-        key = client.cache, client.seconds
+        key = client.cache, client.access, client.seconds
         with registry.lock:
             if key not in registry.loops:
                 registry.loops[key] = ShareLoop(client, registry.lock, partial(registry.loops.pop, key))
@@ -183,7 +184,7 @@ class _Registry:
 
     def __init__(self) -> None:
         self.lock = native("RLock")()
-        self.loops: dict[tuple[MetadataCache, float], ShareLoop] = {}
+        self.loops: dict[tuple[MetadataCache, Access, float], ShareLoop] = {}
 
 
 _registry = PerProcess(_Registry)
