@@ -9,12 +9,12 @@ import asyncio
 import logging
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent import futures
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from chronik._clock import monotonic, wall_time
 from chronik._kafka.client.connection.client import Client
@@ -40,6 +40,7 @@ from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
 from chronik._topics.values import UnknownKindError
 
 log = logging.getLogger("chronik")
+Result = TypeVar("Result")
 
 REQUEST_S = 3.0
 """Of the requests that find leaders. A silent broker should not delay them for long."""
@@ -54,6 +55,15 @@ ROLLOUT_S = 900.0
 """A value of an unknown kind waits for newer code up to this age, and only then uses up attempts."""
 ROLLOUT_PAUSE_S = 5.0
 SUSPECT_PAUSE_S = 1.0
+
+
+async def on_own_thread(function: Callable[[], Result]) -> Result:
+    """In place of `asyncio.to_thread`, whose threads may all hang in the work of calls that have timed out."""
+    thread = futures.ThreadPoolExecutor(1, "chronik-worker")
+    try:
+        return await asyncio.wrap_future(thread.submit(function))
+    finally:
+        thread.shutdown(wait=False)
 
 
 class Worker:
@@ -177,7 +187,7 @@ class Worker:
         if threads or self._calls:
             threading.Thread(target=close, name="chronik-closing", daemon=True).start()
         else:
-            await asyncio.to_thread(close)
+            await on_own_thread(close)
 
     def _ensure_group(self, client: Client) -> None:
         self._delivery_limit = ensure_group(self.handler.group, client)

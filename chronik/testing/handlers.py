@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Coroutine, Sequence
+from functools import partial
 from math import ceil
 from typing import Any
 
@@ -20,15 +21,17 @@ from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.client.retries import is_retriable
 from chronik._kafka.jobs import JobAction
-from chronik._topics.errors import Retry, translated
+from chronik._topics.errors import translated
 from chronik._topics.failures import Decision, Outcome
 from chronik._topics.handlers import Handler, handlers_of
 from chronik._topics.hooks import inside_lifespans
 from chronik._topics.record import due_time
 from chronik._topics.running import working
-from chronik._topics.worker import Worker
+from chronik._topics.worker import Worker, on_own_thread
 
 POLL_S = 0.02
+ATTEMPTS_IN_RUN = 50
+"""Of a value whose handler tries for ever."""
 __tracebackhide__ = True  # as in `cluster`
 
 
@@ -69,14 +72,17 @@ class _Delays:
 
 
 class _TestWorker(Worker):
-    """Notes each failure, and skips the backoff. It keeps a job that has raised Retry until it stops, so the next run gets it again."""
+    """Notes each failure, and skips the backoff.
+
+    `postponed`: the jobs that have raised Retry, or would fail for ever. It keeps them until it stops, so the next run gets them again.
+    """
 
     rollout_s = 0.0
 
     def __init__(self, handler: Handler, failures: list[Decision], due_within_s: float) -> None:
         super().__init__(handler)
         self.delays = _Delays(handler, due_within_s)
-        self.postponed: list[Job] = []
+        self.postponed: dict[Job, Decision] = {}
         self._failures = failures
 
     def _prepare(self) -> None:
@@ -85,15 +91,17 @@ class _TestWorker(Worker):
             self.delays.note_ends(client)
 
     async def stop(self) -> None:
-        for job in self.postponed:
+        for job, decision in self.postponed.items():
             assert self._consumer is not None
-            super()._settle(self._consumer, job, Decision(Outcome.POSTPONED, Retry(after=0)))
+            super()._settle(self._consumer, job, decision._replace(wait_s=0))
         await super().stop()
 
     def _settle(self, consumer: ShareConsumer, job: Job, decision: Decision) -> None:
         self._failures.append(decision)
-        if decision.outcome == Outcome.POSTPONED and not self._is_stopping:
-            self.postponed.append(job)
+        is_last_in_run = self.handler.group.attempts is None and job.delivery % ATTEMPTS_IN_RUN == 0
+        is_for_later = decision.outcome == Outcome.POSTPONED or (decision.outcome == Outcome.FAILED and is_last_in_run)
+        if is_for_later and not self._is_stopping:
+            self.postponed[job] = decision
             consumer.set_aside(job, counts=False)
         else:
             super()._settle(consumer, job, decision._replace(wait_s=0))
@@ -121,6 +129,10 @@ async def run_handlers(functions: Sequence[object], check: bool, timeout_s: floa
     if check and dead:
         dead[0].add_note(f"Dead letters in this run: {len(dead)}. With check=False, kafka.run returns the exceptions instead.")
         raise dead[0]
+    failing = [one.error for worker in workers for one in worker.postponed.values() if one.outcome == Outcome.FAILED]
+    if check and failing:
+        failing[0].add_note("The value keeps failing, and stays for the next run. With check=False, kafka.run returns the exceptions instead.")
+        raise failing[0]
     return [one.error for one in failures]
 
 
@@ -129,7 +141,7 @@ async def _wait_until_idle(workers: Sequence[_TestWorker], timeout_s: float) -> 
     end_s = monotonic() + timeout_s
     while True:
         finished = sum(worker.finished for worker in workers)
-        reasons = [await asyncio.to_thread(_unfinished, worker) for worker in workers]
+        reasons = [await on_own_thread(partial(_unfinished, worker)) for worker in workers]
         has_worked = any(worker.busy for worker in workers) or sum(worker.finished for worker in workers) != finished
         left = "; ".join(filter(None, reasons)) or ("the handlers still work" if has_worked else "")
         if not left or monotonic() >= end_s:

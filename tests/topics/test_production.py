@@ -5,6 +5,7 @@ import json
 import random
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import Literal
@@ -140,6 +141,25 @@ async def test_hooks_act_like_nested_with_blocks(seed):
             assert await observed(caller.call(calling.Call(None), fails, None)) == await observed(nested(fails))
 
 
+def test_a_value_that_fails_for_ever_ends_the_run_and_keeps_its_place(kafka, monkeypatch):
+    monkeypatch.setattr("chronik.testing.handlers.ATTEMPTS_IN_RUN", 2)
+    done = []
+
+    @numbers.handler(group="g", attempts=None, ordered=True)
+    def work(number, record):
+        if number == 0 and record.attempt < 5:
+            raise OSError("down")
+        done.append(number)
+
+    numbers.send_many([0, 1], key="ada")
+    with pytest.raises(OSError, match="down"):
+        kafka.run(work)
+    assert len(kafka.run(work, check=False)) == 2
+    assert done == []
+    kafka.run(work)
+    assert done == [0, 1]
+
+
 def test_mistakes_in_hooks_are_named():
     with pytest.raises(TypeError, match="has no yield"):
         chronik.lifespan(lambda: None)
@@ -182,6 +202,23 @@ def test_a_timeout_ends_a_coroutine_and_counts(kafka, place):
     numbers.send(0)
     assert [type(error) for error in kafka.run(work, check=False)] == [TimeoutError] * 2
     assert reasons(kafka, "g", 1)[0].startswith("TimeoutError: the call has passed its timeout of 0.1 s")
+
+
+async def test_handlers_stop_although_timed_out_work_fills_the_default_executor(kafka):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    is_over = threading.Event()
+
+    @numbers.handler(group="g", timeout=0.1, attempts=1)
+    async def work(number):
+        await asyncio.to_thread(is_over.wait)
+
+    numbers.send(1)
+    try:
+        async with asyncio.timeout(WAIT_S):
+            (failure,) = await kafka.async_run(work, check=False, timeout=WAIT_S)
+    finally:
+        is_over.set()
+    assert isinstance(failure, TimeoutError)
 
 
 def test_a_blocked_loop_does_not_time_out_the_calls_that_wait_for_it(kafka):
