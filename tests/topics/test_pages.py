@@ -46,6 +46,13 @@ def test_the_guide(kafka, tmp_path):
     assert kafka.sql("select sum(amount::decimal(12, 2))::text from orders").fetchall() == [("10007.20",)]
 
 
+def test_the_lifespan_of_the_guide_to_production_can_run_twice(shared_kafka, tmp_path):
+    save_programs("docs/guides/python.md", tmp_path)
+    program = (ROOT / "docs/guides/running-handlers.md").read_text().split("```")[1].removeprefix("python")
+    (tmp_path / "test_twice.py").write_text(f"{program}\ndef test_twice(kafka):\n    kafka.run(charge)\n    kafka.run(charge)\n")
+    assert "1 passed" in python(shared_kafka, tmp_path, "-m", "pytest", "-q", "test_twice.py")
+
+
 def test_the_guides_taskiq_worker(kafka, tmp_path):
     pytest.importorskip("taskiq")
     save_programs("docs/guides/python.md", tmp_path)
