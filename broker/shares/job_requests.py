@@ -93,7 +93,7 @@ class JobRequests:
         read_committed = context.settings(place.group).read_committed
         readable_end = partition.last_stable_offset if read_committed else partition.high_watermark
         wall_ms = context.wall_time_ms()
-        survey = Survey(ledger, query, readable_end, context.clock.now_ms(), wall_ms)
+        survey = Survey(ledger, query, readable_end, context.clock.now_ms(), wall_ms, kept=partition.kept)
         spans = survey.spans() if query.spans_max else []
         counts = [] if query.spans_max else survey.counts()
         holders = [-1] * len(query.keys)

@@ -11,6 +11,7 @@ from heapq import merge
 from itertools import islice
 from operator import attrgetter
 
+from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.runs import Run, Section
 from broker.shares.ledger import Ledger
 from chronik._kafka.jobs import SPANS_MAX, JobQuery, JobSpan, JobState, exception_of
@@ -23,10 +24,11 @@ class Survey:
     """The work on one query. `next_offset`: where the client has to go on.
 
     `readable_end`: the offset below which the group may get records. `now_ms` is the monotonic clock.
-    `label`: in a book of letters, that of the group.
+    `label`: in a book of letters, that of the group. `kept`: that of the partition.
     """
 
-    def __init__(self, ledger: Ledger, query: JobQuery, readable_end: int, now_ms: int, wall_ms: int, label: str = "") -> None:
+    def __init__(self, ledger: Ledger, query: JobQuery, readable_end: int, now_ms: int, wall_ms: int, label: str = "", kept: Kept = ALL_KEPT) -> None:
+        self._kept = kept
         self._label = label
         self._ledger = ledger
         self._query = query
@@ -39,8 +41,9 @@ class Survey:
 
     def spans(self) -> list[JobSpan]:
         waiting = (span for section in self._sections for span in self._spans_of(section))
+        unread = (JobSpan(first, stop, JobState.WAITING, is_unread=True) for first, stop in self._kept.ranges(*self._unread()))
         limit = min(self._query.spans_max, SPANS_MAX)
-        spans = list(islice(merge(waiting, self._active(), self._unread(), key=_FIRST), limit))
+        spans = list(islice(merge(waiting, self._active(), unread, key=_FIRST), limit))
         if len(spans) == limit:
             self.next_offset = spans[-1].stop
         return spans
@@ -48,7 +51,9 @@ class Survey:
     def counts(self) -> list[tuple[JobState, str, int]]:
         """Unread records count as waiting."""
         counts: Counter[tuple[JobState, str]] = Counter()
-        spans = [*self._active(), *self._unread()]
+        if unread := self._kept.count(*self._unread()):
+            counts[JobState.WAITING, ""] = unread
+        spans = self._active()
         for section in self._sections:
             is_covered = self._query.first <= section.first and section.stop <= self.next_offset
             if is_covered:
@@ -93,8 +98,9 @@ class Survey:
                     spans.append(self._span(run, JobState.RUNNING, member, self._wall_ms - (self._now_ms - lock.since_ms)))
         return sorted((span for span in spans if self._wants(span.state, span.reason)), key=_FIRST)
 
-    def _unread(self) -> list[JobSpan]:
+    def _unread(self) -> tuple[int, int]:
+        """First and stop of the wanted offsets that the leader has not read."""
         first = max(self._ledger.end_offset, self._query.first)
         stop = min(self._readable_end, self.next_offset)
         may_match = self._wants(JobState.WAITING, "") or self._wants(JobState.DELAYED, "")
-        return [JobSpan(first, stop, JobState.WAITING, is_unread=True)] if may_match and first < stop else []
+        return first, stop if may_match else first

@@ -12,6 +12,7 @@ from tests.simulation.workload import decode_values
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_delays import until
 from tests.unit.shares.test_letters import close, with_letters
+from tests.unit.shares.test_touching import counted, listed
 
 HOLD = {"share.retention.hold.enable": "true"}
 BY_TIME = {"retention.ms": "3000"}
@@ -94,6 +95,7 @@ def test_a_group_that_is_reset_gets_no_deleted_record_that_is_still_on_the_disk(
     reset(bench, "g")
     assert len(stored(bench)) == 10
     assert bench.jobs().due == 1
+    assert (counted(bench).total(), list(listed(bench))) == (1, [0])
     assert bench.join().fetch() == {0: 1}
 
 
