@@ -41,7 +41,7 @@ OF_APPLICATIONS = frozenset((EXPIRED, KEY_LIMIT, UNORDERED, UNREADABLE, EMPTIED)
 
 class ShareContext:
     """`counts`: records by what has happened to them. `crowded`: the state of share groups has reached the node's limit.
-    `overfull`: it is a quarter above it. `lines_bytes`: memory for the order of keys.
+    `overfull`: it is a quarter above it. `books_are_full`: open letters take half of it. `lines_bytes`: memory for the order of keys.
     `reasons`: for the letters of dead records. `tracebacks`: of records that will be tried again.
 
     `cached`: for each queue with windows and no running read, the function that drops them. The one that has read last comes last.
@@ -72,6 +72,7 @@ class ShareContext:
         self.counts: Counter[str] = Counter()
         self.lines_bytes = 0
         self.crowded = self.overfull = False
+        self.books_are_full = False
         self._parsed: dict[str, ShareSettings] = {}
         self._parsed_from: MetadataImage | None = None
         self._warn_at_ms: dict[str, int] = {}

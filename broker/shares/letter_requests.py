@@ -28,6 +28,7 @@ from chronik._kafka.jobs import END, JobAnswer, JobQuery, LetterAction, LetterSt
 from wal.entry import GroupId
 
 _FEATURE = "The list of open dead letters"
+_NO_ROOM = "their leader has room only for the oldest; resend or discard these, and the next ones follow"
 _STATES = {MemoKind.RESENT: LetterState.RESENT, MemoKind.DISCARDED: LetterState.DISCARDED, None: LetterState.CLOSED}
 
 
@@ -75,6 +76,8 @@ class LetterRequests:
             first = 0
             while first < END:
                 answer = await self.query(group, topic, JobQuery(topic.name, index, first, spans_max=0))
+                if answer.lacks_letters:
+                    raise KafkaError(ErrorCode.POLICY_VIOLATION, _NO_ROOM)
                 total += sum(count for _, _, count in answer.counts)
                 first = answer.next_offset
                 await sleep(self._context.clock, 0)
@@ -109,7 +112,7 @@ class LetterRequests:
             queues.reset(book, partition.log_start_offset, lambda _: None)
 
     async def _ledger(self, queues: PartitionQueues, group: str) -> Ledger | None:
-        """Return the book, which knows all letters up to now, and has them in `waiting`. None if there is no need for one."""
+        """Return the book, which has all letters up to now in `waiting`, as far as it has room. None if there is no need for one."""
         partition = queues.partition
         self._maybe_begin(queues)
         queue = queues.queues.get(book_of(partition.topic_id))
@@ -153,10 +156,12 @@ class LetterRequests:
     async def _serve_query(self, question: tuple[str, bytes, JobQuery]) -> JobAnswer:
         group, partition_id, query = question
         queues = self._table.get(GroupId(partition_id))
+        end_offset = queues.partition.high_watermark
         ledger = await self._ledger(queues, group)
         answer = JobAnswer(queues.partition.topic_id, self._context.wall_time_ms(), False)
         if ledger is None:
             return answer
+        answer = msgspec.structs.replace(answer, lacks_letters=ledger.end_offset < end_offset)
         label = label_of(group)
         survey = self._survey(ledger, group, query)
         if not query.spans_max:
@@ -191,7 +196,8 @@ class LetterRequests:
 
 
 def _state_of(ledger: Ledger, offset: int) -> LetterState:
-    return LetterState.OPEN if ledger.waiting.find(offset) else _STATES[ledger.memos.closing_of(offset)]
+    is_open = offset >= ledger.end_offset or ledger.waiting.find(offset) is not None
+    return LetterState.OPEN if is_open else _STATES[ledger.memos.closing_of(offset)]
 
 
 def _close(ledger: Ledger, group: str, action: LetterAction, spans: Spans) -> int:

@@ -446,12 +446,17 @@ class Queue:
         self._arm()
 
     def admit_below(self, stop: int) -> bool:
-        """A step towards knowing all records below `stop` that the group may read. Returns whether it does. Raises KafkaError."""
+        """A step towards knowing all records below `stop` that the group may read. Returns whether it does. Raises KafkaError.
+
+        A book without room is content with its oldest letters, because only closing them makes room.
+        """
         self._check_last_read()
         self._used_ms = self._context.clock.now_ms()
         settings = self._settings()
         effort = 0
         while self.ledger.end_offset < min(stop, self._readable_end(settings)):
+            if is_book(self.group) and self._owner.room(self) <= 0:
+                break
             cost = self._admit(settings, parks=True)
             effort += cost
             if not cost or effort >= RUNS_PER_TURN:

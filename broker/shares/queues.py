@@ -13,6 +13,7 @@ from broker.partition.shares import Progress, ShareCommand
 from broker.partition.waiters import FetchWaiters
 from broker.shares.context import ShareContext
 from broker.shares.ledger import RUNS_PER_STEP
+from broker.shares.letter_book import is_book
 from broker.shares.queue import Queue
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -81,7 +82,8 @@ class PartitionQueues:
     def room(self, queue: Queue) -> int:
         """How many runs of new records the queue may add now."""
         full = self.context.crowded or (not self._paged() and sum(len(one.ledger.waiting) for one in self.queues.values()) >= UNPAGED_RUNS_MAX)
-        return FREE_RUNS - len(queue.ledger.waiting) if full else RUNS_PER_STEP
+        yields_to_jobs = self.context.books_are_full and is_book(queue.group)
+        return FREE_RUNS - len(queue.ledger.waiting) if full or yields_to_jobs else RUNS_PER_STEP
 
     def write(self, group: str, done: Callable[[ErrorCode], None] | None = None) -> None:
         """Replicate the changes of a group. `done` gets NONE when they are applied. After NOT_LEADER_OR_FOLLOWER they may still be committed."""

@@ -59,9 +59,11 @@ class QueueTable:
             return
         self._next_ms = now_ms + SWEEP_MS
         size = 0
+        letter_runs = 0
         for partition in [one for one in self._partitions.values() if one.shares.groups]:
             runs = partition.shares.run_count()
             size += RUN_BYTES * runs + GROUP_BYTES * len(partition.shares.groups)
+            letter_runs += sum(len(progress.runs) for group, progress in partition.shares.groups.items() if is_book(group))
             has_work = runs or (partition.shares.first_unfinished() or 0) < partition.high_watermark
             if has_work and partition.leadership()[1] and not partition.config.restoring:
                 for queue in list(self.led(partition).queues.values()):
@@ -71,4 +73,5 @@ class QueueTable:
             yield LOOK * len(partition.shares.groups)
         self.stored_bytes = size
         self._context.crowded = size >= self.stored_bytes_max
+        self._context.books_are_full = 2 * RUN_BYTES * letter_runs >= self.stored_bytes_max
         self._context.overfull = 4 * size >= 5 * self.stored_bytes_max

@@ -115,6 +115,7 @@ class JobAnswer(msgspec.Struct, frozen=True):
     """Covers the offsets of the query below `next_offset`. `counts`: jobs by state and exception. `holders`: an offset or -1 for each key.
 
     `letter_topic`: the topic of the query if it has letters of any group, otherwise the group's own. `letter_state`: in the answer about one letter.
+    `lacks_letters`: the leader has no room for the newest ones.
     """
 
     topic_id: bytes
@@ -126,6 +127,7 @@ class JobAnswer(msgspec.Struct, frozen=True):
     holders: list[int] = []
     letter_topic: str = ""
     letter_state: LetterState | None = None
+    lacks_letters: bool = False
 
 
 class Touched(msgspec.Struct, frozen=True):

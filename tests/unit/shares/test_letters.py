@@ -8,8 +8,9 @@ from broker.partition.shares import MEMOS_MAX, Change, Memo, MemoKind, ShareComm
 from broker.shares.dead_letters import ENABLE
 from broker.shares.jobs import Jobs, Position
 from broker.shares.memos import Memos
+from broker.shares.table import RUN_BYTES, SWEEP_MS
 from broker.shares.trend import FAILING_MS, OLD_POINTS, RECENT_POINTS, Trend
-from chronik._kafka.dead_letters import LETTER_HOLD, resent, with_ticket
+from chronik._kafka.dead_letters import LETTER_HOLD, MESSAGE_HEADER, resent, with_ticket
 from chronik._kafka.jobs import LetterAction, LetterState
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
@@ -149,3 +150,29 @@ def test_retries_of_celery_are_no_successes_and_the_history_is_bounded():
 def test_the_status_metric_keeps_its_numbers():
     numbers = {"OK": 0, "WARNING": 1, "REWOUND": 2, "STALLED": 3, "STOPPED": 4, "FAILING": -1, "PAUSED": -2}
     assert {status.name: status.metric for status in LagStatus} == numbers
+
+
+@pytest.mark.parametrize("runs_max", [1_000, 500])
+def test_too_many_letters_leave_room_for_jobs_and_are_closed_from_the_oldest_on(runs_max):
+    """With the lower limit, the first letters fill the whole node before it notices them."""
+
+    def write_letters():
+        headers = dict(first.headers)
+        records = [first._replace(headers=[*(headers | {MESSAGE_HEADER: b"E%d" % (number % 2)}).items()]) for number in range(300)]
+        for _ in range(2):
+            assert not bench.result(lambda done: bench.partition("dlq.g").append(memoryview(build_batch(records)), -1, done)).error
+        bench.watched()
+        bench.wait(2 * SWEEP_MS)
+
+    bench = with_letters(1)
+    (first,) = bench.records("dlq.g")
+    table = bench.process.member.shares.table
+    table.stored_bytes_max = RUN_BYTES * runs_max
+    write_letters()
+    write_letters()
+    assert table.stored_bytes < RUN_BYTES * 700
+    assert [one.code for one in bench.watched().problems] == ["letters_unknown"]
+    assert state(bench, 1200) == LetterState.OPEN
+    assert close(bench, LetterAction.DISCARD, range(601)) == 601
+    bench.wait(2 * SWEEP_MS)
+    assert (bench.watched().open_letters, bench.watched().problems) == (600, ())
