@@ -121,3 +121,19 @@ def test_replaced_objects_leave_the_bucket(tmp_path, minio):
         ctl(cluster, "topic alter jobs --config retention.ms=1000")
         wait_until("their deletion", lambda: uploaded and uploaded.isdisjoint(bucket.list()))
         assert "problems: 0" in ctl(cluster, "remote verify")
+
+
+def test_the_restore_of_a_group_says_which_jobs_are_gone(tmp_path, minio):
+    minio = replace(minio, url=f"{minio.url}/groups")
+    archive = Archive(open_bucket(minio))
+    with ProcessCluster(tmp_path, 1, environment_of(minio)) as cluster:
+        send_jobs(cluster, "jobs", {}, 10)
+        work_off(cluster, "jobs", 300)
+        wait_saved(cluster, archive)
+        before_ms = archive.newest().time_ms
+        ctl(cluster, "jobs workers cancel jobs:0:101 --yes")
+        ctl(cluster, "topic alter jobs --config retention.ms=1000")
+        wait_until("the thinning", lambda: values_of(cluster, "jobs") == DELAYED[::2])
+        assert "retention has deleted 1 of the records" in ctl(cluster, f"backup restore --group workers --at {before_ms} --yes")
+        with Client(parse_servers(cluster.bootstrap), 60) as client:
+            assert share_groups.positions(client, "workers")["jobs", 0].lag == 2

@@ -13,7 +13,7 @@ import msgspec
 
 from broker.backup.archive import Chain, Manifest, moment
 from broker.backup.restore.topic.choosing import backup_at
-from broker.backup.restore.topic.fitting import GroupPlan, plan_group
+from broker.backup.restore.topic.fitting import GroupPlan, Stored, plan_group
 from broker.backup.restore.topic.records import records_of
 from broker.backup.restore.topic.saved_positions import SavedGroup, one_group, read_queues
 from broker.metadata.image import MetadataImage, TopicImage
@@ -72,12 +72,14 @@ class PartRestores:
         }
         present = await member.positions.group(saved.name)
         bounds = await member.positions.bounds(existing.values())
+        kept = await member.positions.kept(existing.values())
         now = {(topic, number): offset for topic, number, offset in present.offsets}
         if present.is_queue:
             starts = await member.shares.positions.read(saved.name, existing.values())
             now = {place: starts[partition].start_offset for place, partition in existing.items() if starts[partition].start_offset >= 0}
         others = {name for name, _ in existing if topics[name].topic_id != image.topics[name].topic_id}
-        return plan_group(saved, present.members, now, {place: bounds[partition] for place, partition in existing.items()}, others)
+        stored = {place: Stored(bounds[partition], kept[partition]) for place, partition in existing.items()}
+        return await member.remote.backup_store.on_thread(partial(plan_group, saved, present.members, now, stored, others))
 
     async def acls(self, at_ms: int, dry_run: bool) -> Json:
         """Add the ACLs of a backup that are `missing` now. Those `added_since` stay. An ACL is an array, as in `__meta`."""

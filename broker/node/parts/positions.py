@@ -16,7 +16,9 @@ from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.metadata.restores import is_whole
+from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.partition import Partition
 from broker.partition.runs import RunTable
 from broker.shares.calls import Call, Peers, called_back
@@ -80,6 +82,7 @@ class GroupPositions:
         self._peers = peers
         self._search = Call(peers, "restore.groups", _Search, list[PresentGroup], self._serve_search)
         self._bounds = Call(peers, "restore.bounds", list[bytes], list[tuple[bytes, int, int]], self._serve_bounds)
+        self._kept = Call(peers, "restore.kept", list[bytes], list[tuple[bytes, Kept]], self._serve_kept)
         self._change_group = Call(peers, "restore.group", _GroupChange, bool, self._serve_group)
         self._change_queue = Call(peers, "restore.queue", _QueueChange, bool, self._serve_queue)
 
@@ -100,6 +103,12 @@ class GroupPositions:
     async def bounds(self, partitions: Iterable[GroupId]) -> dict[bytes, range]:
         """The offsets that each partition has."""
         return {partition: range(start, end) for partition, start, end in await self._on_leaders(partitions, self._bounds.ask)}
+
+    async def kept(self, partitions: Iterable[GroupId]) -> dict[bytes, Kept]:
+        """The offsets that thinning has left in each partition."""
+        if not is_finalized(self._image(), RELEASE_0_6):
+            return dict.fromkeys(partitions, ALL_KEPT)
+        return dict(await self._on_leaders(partitions, self._kept.ask))
 
     async def store(self, group: SavedGroup, topics: Mapping[str, TopicImage], restoring: bool) -> None:
         """Give a group its saved positions, in the `topics` that have their names now.
@@ -140,6 +149,9 @@ class GroupPositions:
 
     async def _serve_bounds(self, partitions: list[bytes]) -> list[tuple[bytes, int, int]]:
         return [(one.group_id, one.log_start_offset, one.high_watermark) for one in map(self._led, partitions)]
+
+    async def _serve_kept(self, partitions: list[bytes]) -> list[tuple[bytes, Kept]]:
+        return [(one.group_id, one.kept) for one in map(self._led, partitions)]
 
     async def _serve_search(self, search: _Search) -> list[PresentGroup]:
         serving = {one.shard.index: one for one in self._coordination.groups.leading() if not one.shard.refusal()}
