@@ -114,6 +114,9 @@ class Rewrite(Protocol):
     def is_outdated(self, command: Buffer) -> bool:
         """Whether the command entry with this payload can become a no-op."""
 
+    def may_use_reserve(self) -> bool:
+        """Whether it also runs on a full disk, because nothing else frees that space."""
+
 
 class ScanJob(Protocol):
     """Reads sealed segments on a disk thread."""

@@ -23,6 +23,9 @@ class Same:
 
     def begin(self, state: bytes) -> None: ...
 
+    def may_use_reserve(self) -> bool:
+        return False
+
     def is_outdated(self, command: Buffer) -> bool:
         return False
 

@@ -324,12 +324,17 @@ class RewriteJob:
             header = SegmentHeader(*files.group, made.number, made.first_index, made.first_offset, self._previous_term(), files.topic)
         entries = cast(Sequence[Entry], items)
         task = PieceTask(files.aside or files.directory, files.group, entries, (made.number, made.end_position, made.pieces), header, state)
-        check_space(files.fs, files.root, 2 * files.settings.reserve_bytes + task.size, "to compact logs")  # new records come first
+        check_space(files.fs, files.root, self._spared_bytes() + task.size, "to compact logs")
         task.run(files.fs, self._writer, files.describe, files.settings.direct)
         made.pieces += 1
         made.end_position += task.size
         if task.record is not None:
             made.max_timestamp = max(made.max_timestamp, task.record.max_timestamp)
+
+    def _spared_bytes(self) -> int:
+        """Usually new records come first. In any case, room stays for the checkpoint that releases the old segments."""
+        reserve_bytes = self._files.settings.reserve_bytes
+        return reserve_bytes // 4 if self._rewrite.may_use_reserve() else 2 * reserve_bytes
 
     def _previous_term(self) -> int:
         """Term of the entry before the segments."""

@@ -120,5 +120,8 @@ class _Elsewhere:
     def payload(self, base_offset: int, payload: Buffer) -> Buffer:
         raise NotImplementedError
 
+    def may_use_reserve(self) -> bool:
+        raise NotImplementedError
+
     def is_outdated(self, command: Buffer) -> bool:
         raise NotImplementedError

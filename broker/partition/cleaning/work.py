@@ -94,6 +94,9 @@ class SegmentCleaner:
             self._warn(str(error))
             return payload
 
+    def may_use_reserve(self) -> bool:
+        return False
+
     def is_outdated(self, command: Buffer) -> bool:
         return _is_share_command_below(command, self._shares_below)
 
@@ -122,6 +125,9 @@ class SegmentThinner:
 
     def payload(self, base_offset: int, payload: Buffer) -> Buffer:
         return self._thinning.clean(payload)
+
+    def may_use_reserve(self) -> bool:
+        return True
 
     def is_outdated(self, command: Buffer) -> bool:
         kept = decode_kept(command)

@@ -160,3 +160,16 @@ def test_a_topic_that_waits_for_its_first_handler_counts_whole():
     assert held(bench).size_bytes > 5_000
     bench.join().fetch()
     bench.until(lambda: not held(bench))
+
+
+def test_finished_jobs_leave_a_full_disk():
+    bench = Bench(HOLD, {"retention.ms": "20000", "segment.ms": "500"}, OFTEN)
+    work(bench, jobs=40)
+    bench.wait(2_000)
+    store = bench.process.node.base.store
+    bench.process.files.faults.free_bytes = store.settings.reserve_bytes - 1
+    store.note_no_space(0)
+    bench.wait(10_000)
+    assert store.disk_full and len(stored(bench)) == 41
+    bench.until(lambda: not store.disk_full and stored(bench) == [0])
+    bench.produce()

@@ -52,6 +52,9 @@ class Change:
     def begin(self, state: bytes) -> None:
         self.states.append(state)
 
+    def may_use_reserve(self) -> bool:
+        return False
+
     def is_outdated(self, command: Buffer) -> bool:
         return False
 

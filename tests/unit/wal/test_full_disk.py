@@ -81,6 +81,9 @@ class Keep:
 
     def begin(self, state: bytes) -> None: ...
 
+    def may_use_reserve(self) -> bool:
+        return False
+
     def payload(self, base_offset: int, payload: Buffer) -> Buffer:
         return payload
 

@@ -118,6 +118,9 @@ def test_a_segment_that_is_replaced_meanwhile_is_read_from_the_new_one(written):
         def begin(self, state):
             pass
 
+        def may_use_reserve(self):
+            return False
+
         def payload(self, base_offset, payload):
             return b"" if base_offset < 40 else payload
 
