@@ -120,7 +120,9 @@ def test_a_key_stays_deleted_if_compaction_removes_its_tombstone(request, during
     world.write()
 
     def compact():
-        rule = SimpleNamespace(begin=len, payload=lambda offset, payload: payload if offset > 1 else b"", is_outdated=lambda _: False)
+        rule = SimpleNamespace(
+            may_use_reserve=lambda: False, begin=len, payload=lambda offset, payload: payload if offset > 1 else b"", is_outdated=lambda _: False
+        )
         job = leader.group.log.sealed.rewrite_job(1, 12, rule)
         while not job.step():
             pass
@@ -232,7 +234,9 @@ def test_a_large_backup_ends_although_every_attempt_fails_and_gets_a_new_leader(
         world.write()
         for leader in world.replicas[0].values() if compacted else ():
             leader.configure(TopicConfig.parse({"cleanup.policy": "compact"}, None, 8192))
-            job = leader.group.log.sealed.rewrite_job(1, 30, SimpleNamespace(begin=len, payload=lambda _, data: data, is_outdated=lambda _: False))
+            job = leader.group.log.sealed.rewrite_job(
+                1, 30, SimpleNamespace(may_use_reserve=lambda: False, begin=len, payload=lambda _, data: data, is_outdated=lambda _: False)
+            )
             while not job.step():
                 pass
             assert job.complete()

@@ -132,7 +132,9 @@ def delete_records(world):
 def compact(world):
     leader = world.replicas[0][world.groups[1]]
     leader.configure(TopicConfig.parse({"cleanup.policy": "compact"}, None, 8192))
-    rule = SimpleNamespace(begin=len, payload=lambda offset, payload: payload if offset else b"", is_outdated=lambda _: False)
+    rule = SimpleNamespace(
+        may_use_reserve=lambda: False, begin=len, payload=lambda offset, payload: payload if offset else b"", is_outdated=lambda _: False
+    )
     job = leader.group.log.sealed.rewrite_job(1, 12, rule)
     while not job.step():
         pass
