@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from chronik._kafka.job_reports import Action
 
 Group = Annotated[str, typer.Argument(help="Id of the share group.", show_default=False, autocompletion=complete.groups)]
-Topic = Annotated[str | None, typer.Option("--topic", help="Only this topic.")]
+Topic = Annotated[list[str] | None, typer.Option("--topic", help="Only this topic.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Count the jobs, and change nothing.")]
 
 ROWS = 50
@@ -46,9 +46,9 @@ def jobs(
     delayed: Annotated[bool, typer.Option("--delayed", help="Jobs that were sent for later.")] = False,
     waiting: Annotated[bool, typer.Option("--waiting", help="Jobs that wait for a worker, or for their key.")] = False,
     dead: Annotated[bool, typer.Option("--dead", help="Jobs that are given up, and neither resent nor discarded.")] = False,
-    key: Annotated[str | None, typer.Option("--key", help="Only this key, or this id of a Celery task.")] = None,
+    key: Annotated[list[str] | None, typer.Option("--key", help="Only this key, or this id of a Celery task.")] = None,
     topic: Topic = None,
-    exception: Annotated[str | None, typer.Option("--exception", help="Only jobs whose last exception has this type.")] = None,
+    exception: Annotated[list[str] | None, typer.Option("--exception", help="Only jobs whose last exception has this type.")] = None,
     limit: Annotated[int | None, typer.Option("--limit", help="List at most so many.", min=1, show_default=str(ROWS))] = None,
     decode: Annotated[bool, typer.Option("--decode", help="Print keys and values that name a schema of the registry as JSON.")] = False,
     dry_run: DryRun = False,
@@ -67,16 +67,24 @@ def jobs(
         raise usage("--limit is for lists, and an action changes all jobs that match; name one job, or use --key")
     flags = {"running": running, "retrying": retrying, "delayed": delayed, "waiting": waiting, "dying": dead, "dead": dead}
     states = tuple(state for state in STATES if flags[state])
+    selection = _selection(job, _single("--topic", topic), _single("--key", key), _single("--exception", exception))
     with session.kafka() as client:
-        board = Board(client, group, _selection(job, topic, key, exception), states or STATES)
+        board = Board(client, group, selection, states or STATES)
         if action:
             return _act(session, client, _plan(board, action, job), board.hidden, dry_run, yes)
-        if not states and (job, key, exception, limit) == (None, None, None, None):
+        if not (states or job or key or exception or limit):
             return job_output.summary(board.summary(), _known_pauses(client, group))
         page = board.page(limit or ROWS)
     if job and not page.rows and not board.hidden:
         raise CommandError(Exit.NOT_FOUND, f"group {group} has no such job at {job}; it may be finished or cancelled")
     return job_output.listing(group, page, board.hidden, session.registry() if decode else None, whole=job is not None)
+
+
+def _single(flag: str, values: list[str] | None) -> str | None:
+    """The value of a flag that cannot be repeated. The parser alone would drop all but the last."""
+    if values and len(values) > 1:
+        raise usage(f"{flag} takes one value; run the command once for each")
+    return values[0] if values else None
 
 
 def _action_and_job(words: list[str]) -> tuple[Action | None, str | None]:
@@ -119,6 +127,7 @@ def _plan(board: Board, action: Action, job: str | None) -> Plan:
 def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_run: bool, yes: bool) -> Answer:
     from dataclasses import asdict
 
+    from chronik._kafka.client.queues.job_plans import ACTS_ON
     from cli.ctl.job_output import unless_hidden
 
     intent = ACTIONS[plan.action].format(f"{counted(plan.size, 'job')} of group {plan.group}")
@@ -130,7 +139,8 @@ def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_ru
             raise usage(f"this would {intent}; repeat it with --yes")
         session.confirm(f"{intent[0].upper()}{intent[1:]}?", yes)
     outcome = plan.apply(client)
-    text = [outcome.message, *outcome.remarks] if plan.size else ["no job matches; nothing was changed"]
+    no_match = f"no job matches; nothing was changed. {plan.action} is for jobs that are {' or '.join(ACTS_ON[plan.action])}"
+    text = [outcome.message, *outcome.remarks] if plan.size else [no_match]
     return unless_hidden(Answer(data | asdict(outcome), text, Exit.FAILED if outcome.missing else Exit.OK), hidden)
 
 
@@ -152,7 +162,7 @@ def pause(session: Session, group: Group, topic: Topic = None, dry_run: DryRun =
 
     They finish the jobs that they hold. Producers can still send.
     """
-    return _set_paused(session, group, topic, dry_run, paused=True)
+    return _set_paused(session, group, _single("--topic", topic), dry_run, paused=True)
 
 
 def resume(session: Session, group: Group, topic: Topic = None, dry_run: DryRun = False) -> Answer:
@@ -160,7 +170,7 @@ def resume(session: Session, group: Group, topic: Topic = None, dry_run: DryRun 
 
     With --topic, its other topics stay as they are.
     """
-    return _set_paused(session, group, topic, dry_run, paused=False)
+    return _set_paused(session, group, _single("--topic", topic), dry_run, paused=False)
 
 
 def _set_paused(session: Session, group: str, topic: str | None, dry_run: bool, paused: bool) -> Answer:

@@ -125,6 +125,11 @@ def test_a_mistake_is_an_error(cluster):
     assert "no partition 7" in run(cluster, "jobs spelt words:7:0", code=4)
     for rest in ("cancle", "cancel --dead", "cancel --limit 1", "cancel words:0", "cancel ''", "cancel --exception ''"):
         run(cluster, f"jobs spelt {rest} --yes", code=2)
+    for line in ("group pause spelt", "group resume spelt", "jobs spelt"):
+        assert "once for each" in run(cluster, f"{line} --topic other --topic words", code=2)
+    for flag in ("--key", "--exception"):
+        assert "once for each" in run(cluster, f"jobs spelt cancel {flag} one {flag} other --yes", code=2)
+    assert "resend is for jobs that are dead" in run(cluster, "jobs spelt resend --key ada --yes")
     for query, status in {"spelled": 404, "spelt&topic=word": 404, "spelt&kee=ada": 422, "spelt&offset=1": 400, "spelt&start=x": 400}.items():
         get(cluster, f"/admin/jobs?group={query}", status)
 
