@@ -45,12 +45,12 @@ def client_of(cluster, **options):
     return Client(parse_servers(cluster.bootstrap), WAIT_S, **options)
 
 
-def send(cluster, topic, *jobs, delay_ms=0):
+def send(cluster, topic, *jobs, delay_ms=0, age_ms=0):
     """Each job is a key and a value."""
     now_ms = round(1000 * time.time())
     headers = [(DELIVER_AT, b"%d" % (now_ms + delay_ms))] if delay_ms else []
     with client_of(cluster) as client, Producer(client) as producer:
-        producer.write(topic, [Record(0, now_ms, key.encode(), value.encode(), headers) for key, value in jobs])
+        producer.write(topic, [Record(0, now_ms - age_ms, key.encode(), value.encode(), headers) for key, value in jobs])
 
 
 def run(cluster, line, **options):

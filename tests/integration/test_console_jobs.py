@@ -9,8 +9,9 @@ from playwright.sync_api import expect
 from benchmarks.browser import chromium
 from chronik._kafka.client.administration import share_groups, topics
 from tests.integration.console import MARKS, opened
-from tests.integration.jobs import ENVIRONMENT, HOSTILE, client_of, data, send, shop
+from tests.integration.jobs import APPLICATION, ENVIRONMENT, HOSTILE, client_of, data, send, shop
 from tests.processes import ProcessCluster, wait_until
+from tests.topics.support import CHRONIK, started
 
 pytestmark = MARKS
 
@@ -53,7 +54,7 @@ def test_failing_jobs_are_found_and_repaired(console, cluster, tmp_path):
         console.fill({"Key or task id": "bob"})
         console.button("Find").click()
         expect(console.row("orders:0:")).to_have_count(1)
-        console.button("dead").click()
+        console.button("dead").locator("svg").click()  # the click replaces this arrow
         console.sees("Dead letter of billing open")
         console.photograph("jobs letter")
         console.act("Edit and resend", {"Value": "corrected"})
@@ -78,6 +79,27 @@ def test_failing_jobs_are_found_and_repaired(console, cluster, tmp_path):
         send(cluster, "orders", ("zoe", "last"))
         wait_until("the rest", lambda: {"billed cake", "billed typo 2", "shipped last"} <= set(notes()))
         assert "shipped corrected" not in notes() and "billed typo 1" not in notes() and len(set(notes())) == len(notes())
+
+
+def test_the_overview_has_a_queue_with_a_blocked_key_while_other_jobs_succeed(console, cluster, tmp_path):
+    with client_of(cluster) as client:
+        topics.create(client, "refunds", 1, 1, {})
+    send(cluster, "refunds", ("ada", "flaky"), ("ada", "tea"), age_ms=600_000)
+    (tmp_path / "shop.py").write_text(APPLICATION.replace("orders", "refunds").replace("billing", "paying").replace("shipping", "fetching"))
+    row = console.page.get_by_label("Groups that need attention").get_by_role("row").filter(has_text="paying")
+
+    def is_behind():
+        send(cluster, "refunds", ("bob", "tea"))
+        return row.filter(has_text="behind").count()
+
+    with started(tmp_path, f"chronik://{cluster.bootstrap}", *CHRONIK, "run", "shop"):
+        wait_until("the failure", lambda: data(cluster, "jobs paying")["states"]["retrying"])
+        console.open("")
+        wait_until("the queue", is_behind)
+        console.photograph("jobs behind")
+        row.get_by_role("link").click()
+        console.act("Cancel", within=console.row("refunds:0:0"))
+        console.sees("ok Share group")
 
 
 def test_an_action_spares_jobs_that_arrive_after_the_count(console, cluster):

@@ -22,6 +22,7 @@ from gateway.node import ITSELF
 
 routes = APIRouter()
 LOOKUPS_MAX = 200
+BEHIND_MS = 60_000
 Way = Literal["earliest", "latest", "time", "offset", "by"]
 Signed = Annotated[int, Query(gt=-1 << 63, lt=1 << 63)]
 
@@ -50,6 +51,17 @@ def _total(parts: list[dict[str, Any]]) -> dict[str, Any]:
     return {"status": status, "lag": lag, "lag_ms": (lag_ms or None) if lag else 0}
 
 
+def queue_status(status: str, lag_ms: int | None, open_letters: int = 0) -> str:
+    """The status that the console shows for a share group, or for some of its partitions.
+
+    A coordinator says "ok" as long as some jobs succeed, also while others wait behind a failing or hung job of their key.
+    """
+    if open_letters and status in ("ok", "warning"):
+        return "failing"
+    is_behind = (lag_ms or 0) >= BEHIND_MS
+    return "behind" if status == "ok" and is_behind else status
+
+
 @routes.get("/groups")
 def list_groups(visit: Reading, topic: Name | None = None) -> Response:
     """With `topic`, only the groups that read it, and their lag there."""
@@ -61,8 +73,8 @@ def list_groups(visit: Reading, topic: Name | None = None) -> Response:
         if row["group"] in visible:
             lag = watched[row["group"]]
             row.update(_total(lag["partitions"] or [lag]), open_letters=lag.get("open_letters", 0))
-            if row["open_letters"] and row["status"] == "ok":  # letters belong to the group, not to the partitions of a topic
-                row["status"] = "failing"
+            if row["type"] == "share":
+                row["status"] = queue_status(row["status"], row["lag_ms"], row["open_letters"])
     return answer({"groups": [row for row in rows if "lag" in row or not topic], "silent": silent})
 
 
@@ -71,6 +83,8 @@ def describe(visit: Reading, group: Name) -> Response:
     found = groups.describe(visit.client, group)
     watched = _watched(visit, group=group).get(group, {})
     found["status"] = watched.get("status")
+    if watched and found["type"] == "share":
+        found["status"] = queue_status(watched["status"], watched["lag_ms"], watched.get("open_letters", 0))
     _add_times(visit, watched, found["partitions"])
     found["lag_ms"] = max((row["lag_ms"] for row in found["partitions"] if row["lag_ms"] is not None), default=None)
     found["queue"] = _queue(visit, found, watched) if found["type"] == "share" else None
@@ -84,7 +98,7 @@ def _add_times(visit: Visit, watched: dict[str, Any], rows: list[dict[str, Any]]
         one = known.get((row["topic"], row["partition"]), {})
         row["lag_ms"] = 0 if row["lag"] == 0 else one.get("lag_ms") or None
         if one.get("jobs"):  # the oldest record of a queue may be delayed on purpose
-            row |= {"jobs": one["jobs"], "lag_ms": one["lag_ms"], "status": one["status"]}
+            row |= {"jobs": one["jobs"], "lag_ms": one["lag_ms"], "status": queue_status(one["status"], one["lag_ms"])}
     unknown = [row for row in rows if row["lag"] and row["lag_ms"] is None and row["offset"] is not None][:LOOKUPS_MAX]
     ages_ms = visit.node.ask("ages", records=[(row["topic"], row["partition"], row["offset"]) for row in unknown])
     for row, age_ms in zip(unknown, ages_ms, strict=True):

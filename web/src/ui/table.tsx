@@ -34,10 +34,12 @@ type Props<T> = {
 };
 
 /** A click on a control belongs to that, and one that selects text opens nothing. */
-function isForRow({ target, currentTarget, detail }: MouseEvent): boolean {
+function isForRow(event: MouseEvent): boolean {
   const selection = getSelection();
-  const selects = selection?.isCollapsed === false && selection.containsNode(currentTarget as Node, true);
-  return detail < 2 && !selects && !(target as Element).closest("a, button, input, dialog");
+  const selects = selection?.isCollapsed === false && selection.containsNode(event.currentTarget as Node, true);
+  // The control may already have replaced the icon that was clicked, so only the path still leads to it.
+  const isOnControl = event.composedPath().some((one) => one instanceof Element && one.matches("a, button, input, dialog"));
+  return event.detail < 2 && !selects && !isOnControl;
 }
 
 export function Table<T>({ rows, columns, id, empty, search, tools, below, open }: Props<T>) {
