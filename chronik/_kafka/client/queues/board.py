@@ -94,7 +94,8 @@ class Board:
 
     def summary(self) -> JobSummary:
         """Count the jobs of all states and keys."""
-        counts = Counter({(state.value, exception): jobs for (state, exception), jobs in self._jobs(STATES).counts().items()})
+        unfinished = self._jobs(STATES).counts()
+        counts: Counter[tuple[State, str]] = Counter({(state.value, exception): jobs for (state, exception), jobs in unfinished.items()})
         letters = self._letters()
         counts.update({("dead", exception): jobs for exception, jobs in letters.counts().items()})
         totals: Counter[State] = Counter()
