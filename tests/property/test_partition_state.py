@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from broker.partition.api import AppendResult, CommandResult
 from broker.partition.copy_state import COPYING, PROMOTED, SEALED, CopyState
+from broker.partition.kept import Kept
 from broker.partition.runs import Run, RunTable
 from broker.partition.shares import Change, ShareCommand, Totals
 from broker.partition.state import Command, ExpireProducers, LogStart, decode_command, decode_state
@@ -74,7 +75,22 @@ def share_commands(draw, partition):
     return ShareCommand(number, whole, draw(st.lists(share_group, max_size=1)), {draw(share_group): change}, paged)
 
 
-GENERATORS = {LogStart: log_starts, ExpireProducers: expiries, CopyState: copy_states, TierState: tier_states, ShareCommand: share_commands}
+@st.composite
+def kept_offsets(draw, partition):
+    before = partition.kept
+    end_offset = draw(st.integers(before.end_offset, max(before.end_offset, partition.last_stable_offset)))
+    ranges = [(first, draw(st.integers(first + 1, stop))) for first, stop in before.ranges(0, end_offset) if draw(st.booleans())]
+    return Kept.of(before.version + 1, end_offset, [bound for one in ranges for bound in one])
+
+
+GENERATORS = {
+    LogStart: log_starts,
+    ExpireProducers: expiries,
+    CopyState: copy_states,
+    TierState: tier_states,
+    ShareCommand: share_commands,
+    Kept: kept_offsets,
+}
 """For each kind of command: those that a log may hold after the state of this partition."""
 KINDS = get_args(Command)
 
@@ -101,6 +117,7 @@ def state_of(partition):
         "aborted": partition.producers.transactions.aborted.encode(),
         "copy": partition.copy_state,
         "tier": partition.tier,
+        "kept": partition.kept,
         "shares": (shares.number, shares.whole_number, shares.paged, groups),
         "stored": stored._replace(transactions=None, shares=None) if shares.paged else partition.snapshot(),
     }
