@@ -141,6 +141,9 @@ def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_ru
     outcome = plan.apply(client)
     no_match = f"no job matches; nothing was changed. {plan.action} is for jobs that are {' or '.join(ACTS_ON[plan.action])}"
     text = [outcome.message, *outcome.remarks] if plan.size else [no_match]
+    should_run = outcome.changed and plan.action in ("run-now", "resend")
+    if should_run and _known_pauses(client, plan.group):
+        text.append("the group has a pause; jobs of its paused topics run only after `chronik group resume`")
     return unless_hidden(Answer(data | asdict(outcome), text, Exit.FAILED if outcome.missing else Exit.OK), hidden)
 
 

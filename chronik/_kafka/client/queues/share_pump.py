@@ -273,7 +273,7 @@ class SharePump:
             with self._lock:
                 may_run_twice = self._holdings.lose(jobs[0])
             if may_run_twice:
-                self._log.warning("A lock was lost, so another worker may get the same record: %s", error)
+                self._log.warning("A lock was lost. Unless the job was cancelled, another worker may get it: %s", error)
         else:
             if error.code == ErrorCode.INVALID_REQUEST:
                 self._knows_begin = False  # the leader runs 0.3.0
