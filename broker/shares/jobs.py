@@ -46,7 +46,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 
     `overdue_ms`: the longest that a delayed record has been due. `due_offset`: the first due record without a delay, -1 if there is none.
     `obstacle`: the `Obstacle` that the leader has found, if any. It is text, because a later version may know more.
-    `long_running_offset`: the oldest locked record if members have only renewed their locks for long, otherwise -1.
+    `long_running_offset`: the oldest locked record if it seems to hang, otherwise -1. `has_blocked_key`: a line has stood still for long.
     `repeated`: records that repeat a failed job, as Celery's retries do, since this leader began.
     Version 0.2.0 sends and reads the first six fields.
     """
@@ -65,3 +65,4 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     long_running_offset: int = -1
     repeated: int = 0
     problems: tuple[GroupProblem, ...] = ()
+    has_blocked_key: bool = False

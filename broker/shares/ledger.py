@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from copy import copy
 from heapq import heapify, heappop, heappush
-from itertools import islice
-from operator import itemgetter
+from itertools import chain, islice
+from operator import attrgetter, itemgetter
 
 import msgspec
 
@@ -145,9 +145,8 @@ class Ledger:
         runs = (self.runs[lock.first] for lock in self.locks.get(member, ()))
         return sum(run.stop - run.first if run.was_delivered else run.first - run.stop for run in runs)
 
-    def first_locked(self) -> int:
-        """The lowest offset that a member holds, or -1."""
-        return min((locks[0].first for locks in self.locks.values()), default=-1)
+    def oldest_lock(self) -> Lock | None:
+        return min(chain.from_iterable(self.locks.values()), key=attrgetter("since_ms"), default=None)
 
     def _pop_ready(self, stop: int) -> int:
         first = heappop(self._ready)

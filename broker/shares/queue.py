@@ -42,6 +42,8 @@ PASSED_RUNS_MAX = 20_000
 """New records pass at most so many ready retries. Only with an order can there be as many."""
 STALLED_LOCKS = 2
 """A queue with work is stalled when it has not moved for so many times the duration of a lock."""
+HANGING_LOCKS = 20
+"""While other jobs end, one counts as long-running after so many times that duration."""
 
 
 class Owner(Protocol):
@@ -81,6 +83,7 @@ class Queue:
         self._blocked = False
         self._moves = Stillness()
         self._unlocks = Stillness()
+        self._first_in_line = Stillness()
         self._call_timeout_ms = 0
         self._has_retried = False
         self._used_ms = self._tick_ms = 0
@@ -141,8 +144,8 @@ class Queue:
         stalled_ms = STALLED_LOCKS * context.settings(self.group).lock_ms
         should_move = jobs.unfinished > jobs.resting and not context.settings(self.group).pauses(partition.topic)
         unmoved_ms = self._moves.measure(ledger.moves, should_move, now_ms)
-        only_renewed_ms = self._unlocks.measure(ledger.unlocks, jobs.locked > 0, now_ms)
-        first_parked = islice(ledger.waiting.parked_runs(), 1)
+        first_parked = list(islice(ledger.waiting.parked_runs(), 1))
+        in_line_ms = self._first_in_line.measure(first_parked[0].first if first_parked else -1, jobs.behind_key > 0, now_ms)
         due_offset = min([ledger.end_offset, *(run.first for run in (*ready, *first_parked) if not run.due_ms)])
         return Position(
             start_offset=max(min(ledger.end_offset, ledger.waiting.first_offset, *ledger.runs), partition.log_start_offset),
@@ -154,10 +157,21 @@ class Queue:
             due_offset=due_offset if due_offset < end else -1,
             stalled=unmoved_ms > stalled_ms,
             obstacle=self._obstacle(),
-            long_running_offset=ledger.first_locked() if only_renewed_ms > stalled_ms + self._call_timeout_ms else -1,
+            long_running_offset=self._long_running_offset(now_ms),
             repeated=ledger.repeated,
             problems=context.problems.of(self.group, now_ms),
+            has_blocked_key=in_line_ms > stalled_ms + self._call_timeout_ms,
         )
+
+    def _long_running_offset(self, now_ms: int) -> int:
+        oldest = self.ledger.oldest_lock()
+        only_renewed_ms = self._unlocks.measure(self.ledger.unlocks, oldest is not None, now_ms)
+        if oldest is None:
+            return -1
+        lock_ms = self._context.settings(self.group).lock_ms
+        all_hang = only_renewed_ms > STALLED_LOCKS * lock_ms + self._call_timeout_ms
+        one_hangs = now_ms - oldest.since_ms > HANGING_LOCKS * lock_ms + self._call_timeout_ms
+        return oldest.first if all_hang or one_hangs else -1
 
     def _obstacle(self) -> str:
         context, ledger, partition = self._context, self.ledger, self.partition

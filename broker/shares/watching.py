@@ -48,6 +48,8 @@ def judge(position: Position, group: ShareGroup | None, topic: TopicImage, is_pa
         return Judgement(LagStatus.STALLED if position.stalled else LagStatus.WARNING, position.obstacle, waiting)
     if jobs and position.long_running_offset >= 0 and not position.stalled:
         return Judgement(LagStatus.WARNING, Obstacle.LONG_RUNNING, jobs.locked)
+    if jobs and position.has_blocked_key and not position.stalled:
+        return Judgement(LagStatus.WARNING, Obstacle.KEY_BLOCKED, jobs.behind_key)
     return Judgement(LagStatus.STALLED if position.stalled else LagStatus.OK)
 
 

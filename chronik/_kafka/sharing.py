@@ -95,4 +95,5 @@ class Obstacle(StrEnum):
     DEAD_LETTER_TOPIC = "dead_letter_topic"
     DISK_FULL = "disk_full"
     LONG_RUNNING = "long_running"
+    KEY_BLOCKED = "key_blocked"
     PAUSED = "paused"

@@ -36,7 +36,8 @@ QUEUE_REASONS = {
     "open_transaction": "an open transaction comes before them; commit or abort it",
     "dead_letter_topic": "the dead-letter topic cannot be written; see kraft-ctl health",
     "disk_full": "the disk of its leader is full",
-    "long_running": "members only renew their locks, and finish nothing; if the jobs hang, give them a timeout and restart their workers",
+    "long_running": "members only renew its lock; if jobs hang, give them a timeout and restart their workers",
+    "key_blocked": "an earlier job of their key fails or does not end; chronik jobs GROUP --waiting names it",
     "paused": "it is paused; chronik group resume ends that",
 }
 """By the values of `chronik._kafka.sharing.Obstacle`."""

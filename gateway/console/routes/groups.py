@@ -54,7 +54,7 @@ def _total(parts: list[dict[str, Any]]) -> dict[str, Any]:
 def queue_status(status: str, lag_ms: int | None, open_letters: int = 0) -> str:
     """The status that the console shows for a share group, or for some of its partitions.
 
-    A coordinator says "ok" as long as some jobs succeed, also while others wait behind a failing or hung job of their key.
+    A coordinator says "ok" as long as some jobs succeed, also with a backlog.
     """
     if open_letters and status in ("ok", "warning"):
         return "failing"

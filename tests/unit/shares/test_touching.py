@@ -215,3 +215,25 @@ def test_wrong_requests_change_nothing():
     codes = [bench.call(touch_request(action, "jobs", topic_id, index, [range(stop)])).error_code for action, topic_id, index, stop in wrong]
     assert codes == [ErrorCode.INVALID_REQUEST, ErrorCode.INVALID_REQUEST, ErrorCode.UNKNOWN_TOPIC_ID, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
     assert listed(bench).keys() == {0}
+
+
+@pytest.mark.parametrize(("keys", "reason", "rounds"), [("aa", "key_blocked", 6), ("a", "long_running", 42)])
+def test_one_stuck_job_is_not_ok_while_others_succeed(keys, reason, rounds):
+    bench = Bench(ON, broker={"group.share.record.lock.duration.ms": "1000"})
+    send(bench, keys)
+    member = bench.join()
+    assert get(member) == [0]
+    if reason == "key_blocked":
+        fail(member, 0)
+    seen = []
+    for _ in range(rounds):
+        if reason == "long_running":
+            assert not member.acknowledge((0, 0, Verdict.RENEW), is_renew_ack=True)
+        send(bench, "b")
+        (offset,) = get(member)
+        assert not member.acknowledge((offset, offset, Verdict.ACCEPT))
+        bench.wait(500)
+        seen.append(bench.watched())
+    assert (seen[rounds // 3].status, seen[-1].status, [one.reason for one in seen[-1].waiting]) == ("ok", "warning", [reason])
+    touch(bench, "cancel", range(1))
+    assert bench.watched().status == "ok"

@@ -39,7 +39,7 @@ export function Failures({ group, failures }: { group: string; failures: Failure
           columns={[{ title: "Exception", show: name, class: "clip" }, ...counts]}
           id={(row) => row.exception}
           open={(row) => location.assign(linkTo(row, "all"))}
-          empty={<Empty title="No failures">Jobs that retry or are dead appear here, by exception.</Empty>}
+          empty={<Empty title="No failures to show">Jobs that retry or are dead appear here, by exception.</Empty>}
         />
       </div>
     </Card>

@@ -22,7 +22,8 @@ export type Queue = {
 const OBSTACLES: Record<string, string> = {
   never_read: "no worker has ever read this topic; check its name, or start one",
   no_members: "no worker reads this topic; start one",
-  long_running: "workers hold them, but finish nothing; see the tab Running",
+  long_running: "a worker has held one of them for long; see the tab Running",
+  key_blocked: "an earlier job of their key fails or does not end; the tab Waiting links to it",
 };
 
 /** The growth of a total in the minute before each point. */
