@@ -47,7 +47,7 @@ def world(monkeypatch):
             leader_epoch=1,
             log_start_offset=0,
             high_watermark=0,
-            tier=SimpleNamespace(end_offset=0),
+            tier=SimpleNamespace(end_offset=0, spans=()),
             config=SimpleNamespace(restoring=False),
             leadership=lambda: (True, True),
             index=0,

@@ -16,4 +16,4 @@ def test_the_size_of_a_deleted_topic_is_not_that_of_its_successor() -> None:
     successor = store.create_group(group_id(bytes(16), 3), "topic", b"")
     replicas: Any = SimpleNamespace(store=store, by_id={}, hidden={GROUP: None})
     nothing: Any = None
-    assert [*Administration("/d", replicas, nothing, nothing).replica_sizes()] == [ReplicaSize("topic", 3, successor.size_bytes, 0)]
+    assert [*Administration("/d", replicas, nothing, nothing, dict).replica_sizes()] == [ReplicaSize("topic", 3, successor.size_bytes, 0)]
