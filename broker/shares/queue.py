@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import islice
 from typing import Protocol
 
 from broker.io.timer_wheel import Slot
@@ -20,12 +19,12 @@ from broker.shares.jobs import Jobs, Position
 from broker.shares.keys import KeyReader
 from broker.shares.ledger import RUNS_PER_STEP, Ledger
 from broker.shares.letter_book import LetterWindow, is_book
-from broker.shares.lines import Longest
+from broker.shares.lines import Lines
 from broker.shares.loading import READ_COST, READS_MAX, Loader
 from broker.shares.order import KeyOrder
+from broker.shares.reporting import Reporter
 from broker.shares.revoked import Revoked
 from broker.shares.settings import ShareSettings
-from broker.shares.watching import Stillness
 from broker.shares.window import Window
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.holds import HOLD_HEADER
@@ -40,10 +39,6 @@ LOOK_AHEAD_RECORDS = 1_000
 """While no member asks, the leader reads on until it knows so many due records. So delayed ones do not count as due."""
 PASSED_RUNS_MAX = 20_000
 """New records pass at most so many ready retries. Only with an order can there be as many."""
-STALLED_LOCKS = 2
-"""A queue with work is stalled when it has not moved for so many times the duration of a lock."""
-HANGING_LOCKS = 20
-"""While other jobs end, one counts as long-running after so many times that duration."""
 
 
 class Owner(Protocol):
@@ -64,7 +59,7 @@ class Queue:
     `inherited`: it comes from an earlier leader, and no worker that prefetches has asked yet. `_reclaim_until_ms`: such workers get nothing before.
     `letters_fail`: the last attempt to write its dead letters has failed. `token` stands for it among the node's `Reasons`.
     `_order`: None unless the group keeps the order of keys. `_looked_ms`: the wall time of the last look for due records.
-    `_has_retried`: the last response began with a retry. `_call_timeout_ms`: that of the member that has last sent an acknowledgement.
+    `_has_retried`: the last response began with a retry.
     """
 
     def __init__(self, group: str, stored: Progress, owner: Owner) -> None:
@@ -81,10 +76,7 @@ class Queue:
         self._context = owner.context
         self._loader = Loader(owner.partition, owner.context, owner.waiters.wake, LetterWindow if is_book(group) else Window)
         self._blocked = False
-        self._moves = Stillness()
-        self._unlocks = Stillness()
-        self._first_in_line = Stillness()
-        self._call_timeout_ms = 0
+        self._reporter = Reporter(group, owner.partition, owner.context, self.ledger)
         self._has_retried = False
         self._used_ms = self._tick_ms = 0
         self._timer: Slot | None = None
@@ -111,67 +103,17 @@ class Queue:
         return run is not None and self._loader.has_large_window(run.first)
 
     def jobs(self) -> Jobs:
-        ledger, waiting, totals = self.ledger, self.ledger.waiting, self.ledger.totals
-        overdue = waiting.due_records(self._context.wall_time_ms())
-        behind_key = 0 if self._order is None else min(self._order.lines.waiting, waiting.parked)  # a record in a line can also be delayed
-        longest = Longest() if self._order is None else self._order.lines.longest()
-        unread = self.partition.kept.count(ledger.end_offset, self.partition.high_watermark)
-        return Jobs(
-            due=overdue + sum(run.stop - run.first for run in ledger.ready()) + waiting.parked - behind_key + unread,
-            delayed=waiting.records - waiting.dead - waiting.parked - overdue,
-            locked=ledger.locked_records,
-            dying=waiting.dead,
-            dead=totals.dead,
-            lost=totals.lost,
-            unreadable_times=totals.unreadable_times,
-            behind_key=behind_key,
-            hot_key_records=longest.records,
-            hot_key_offset=longest.offset,
-            retrying=waiting.failed - waiting.dead + sum(run.stop - run.first for run in ledger.ready() if run.has_failed),
-            done=totals.done,
-            failed=totals.failed,
-            cancelled=totals.cancelled,
-        )
+        return self._reporter.jobs(self._lines)
 
     def position(self) -> Position:
-        """The coordinator asks every few seconds, which also shows whether the queue moves."""
         self.trim()
-        context, ledger, partition = self._context, self.ledger, self.partition
-        if not context.settings(self.group).keeps_order:
+        if not self._context.settings(self.group).keeps_order:
             self._end_order()
-        jobs, ready, end = self.jobs(), ledger.ready(), partition.high_watermark
-        now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
-        stalled_ms = STALLED_LOCKS * context.settings(self.group).lock_ms
-        should_move = jobs.unfinished > jobs.resting and not context.settings(self.group).pauses(partition.topic)
-        unmoved_ms = self._moves.measure(ledger.moves, should_move, now_ms)
-        first_parked = list(islice(ledger.waiting.parked_runs(), 1))
-        in_line_ms = self._first_in_line.measure(first_parked[0].first if first_parked else -1, jobs.behind_key > 0, now_ms)
-        due_offset = min([ledger.end_offset, *(run.first for run in (*ready, *first_parked) if not run.due_ms)])
-        return Position(
-            start_offset=max(min(ledger.end_offset, ledger.waiting.first_offset, *ledger.runs), partition.log_start_offset),
-            end_offset=end,
-            lag=jobs.unfinished,
-            leader_epoch=partition.leader_epoch,
-            jobs=jobs,
-            overdue_ms=wall_ms - min(wall_ms, ledger.waiting.earliest_ms, *(run.due_ms for run in ready if run.due_ms)),
-            due_offset=due_offset if due_offset < end else -1,
-            stalled=unmoved_ms > stalled_ms,
-            obstacle=self._obstacle(),
-            long_running_offset=self._long_running_offset(now_ms),
-            repeated=ledger.repeated,
-            problems=context.problems.of(self.group, now_ms),
-            has_blocked_key=in_line_ms > stalled_ms + self._call_timeout_ms,
-        )
+        return self._reporter.position(self._lines, self._obstacle())
 
-    def _long_running_offset(self, now_ms: int) -> int:
-        oldest = self.ledger.oldest_lock()
-        only_renewed_ms = self._unlocks.measure(self.ledger.unlocks, oldest is not None, now_ms)
-        if oldest is None:
-            return -1
-        lock_ms = self._context.settings(self.group).lock_ms
-        all_hang = only_renewed_ms > STALLED_LOCKS * lock_ms + self._call_timeout_ms
-        one_hangs = now_ms - oldest.since_ms > HANGING_LOCKS * lock_ms + self._call_timeout_ms
-        return oldest.first if all_hang or one_hangs else -1
+    @property
+    def _lines(self) -> Lines:
+        return Lines() if self._order is None else self._order.lines
 
     def _obstacle(self) -> str:
         context, ledger, partition = self._context, self.ledger, self.partition
@@ -222,7 +164,7 @@ class Queue:
 
     def holders(self, keys: Sequence[bytes]) -> list[int]:
         """See `Lines.holders`."""
-        return [-1] * len(keys) if self._order is None else self._order.lines.holders(keys)
+        return self._lines.holders(keys)
 
     # Delivery
 
@@ -441,7 +383,7 @@ class Queue:
     def reclaim(self, member: str, acknowledgements: Sequence[Acknowledgement], calls: CallRules) -> None:
         """Lock the named records that nobody holds, so that `member` can acknowledge them. Raises KafkaError."""
         context, ledger = self._context, self.ledger
-        self._call_timeout_ms = calls.timeout_ms
+        self._reporter.call_timeout_ms = calls.timeout_ms
         missing = [one for one in acknowledgements if ledger.first_not_held(member, one.first, one.stop) is not None]
         if not missing or not self.open or missing[-1].stop > self.partition.high_watermark:
             return
