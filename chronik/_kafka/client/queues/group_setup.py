@@ -10,6 +10,9 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError
 from chronik._kafka.client.queues.provisioning import DEAD_LETTERS, ensure_topic, request_topic
 from chronik._kafka.dead_letters import LETTER_HOLD
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
+from chronik._kafka.security.acls import Operation
 
 log = logging.getLogger("chronik")
 
@@ -53,11 +56,12 @@ class GroupSetup:
     def ensure_dead_letters(self) -> None:
         """Create their topic, unless an operator has named another."""
         if not self.is_set(DEAD_LETTER_TOPIC) or self.value(DEAD_LETTER_TOPIC) == self.dead_letters:
-            ensure_topic(self._client, self.dead_letters, lambda client, name: request_topic(client, name, 1, DEAD_LETTERS))
-            self._maybe_let_closed_letters_expire()
+            ensure_topic(self._client, self.dead_letters, _create_dead_letters)
+            if _may_configure(self._client, self.dead_letters):
+                self._maybe_let_closed_letters_expire()
 
     def _maybe_let_closed_letters_expire(self) -> None:
-        """The topic begins by keeping everything. It gets the brokers' retention together with the hold, which they refuse during an upgrade."""
+        """A topic from before 0.6.0 keeps everything. It gets the brokers' retention together with the hold, which they refuse during an upgrade."""
         try:
             rows = {row["name"]: row for row in topics.settings(self._client, "topic", self.dead_letters)}
             keeps_everything = rows["retention.ms"]["value"] == rows["retention.bytes"]["value"] == "-1"
@@ -81,3 +85,21 @@ class GroupSetup:
     def command(self, changes: Mapping[str, str]) -> str:
         pairs = " ".join(f"{name}={value}" for name, value in changes.items())
         return f"kraft-ctl config set group {self._group} {pairs}"
+
+
+def _create_dead_letters(client: Client, name: str) -> None:
+    """Where the brokers cannot hold open letters yet, the topic keeps everything."""
+    expiring = {key: value for key, value in DEAD_LETTERS.items() if key != "retention.ms"}
+    try:
+        request_topic(client, name, 1, expiring | {LETTER_HOLD: "true"})
+    except RefusedError as error:
+        if error.code != ErrorCode.INVALID_CONFIG:
+            raise
+        request_topic(client, name, 1, DEAD_LETTERS)
+
+
+def _may_configure(client: Client, topic: str) -> bool:
+    """A worker does not need this right. Trying it would put a refusal into the audit log at each start."""
+    request = MetadataRequest(topics=[MetadataRequestTopic(name=topic)], allow_auto_topic_creation=False, include_topic_authorized_operations=True)
+    found = client.retry(lambda: client.any().ask(request, MetadataResponse)).topics[0]
+    return bool(found.topic_authorized_operations & (1 << Operation.ALTER_CONFIGS))
