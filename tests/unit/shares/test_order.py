@@ -102,7 +102,7 @@ def test_a_key_in_its_backoff_is_no_stalled_queue():
     for _ in range(2):
         bench.wait(3000)
         found = bench.watched()
-    assert (found.status, found.lag, found.waiting) == ("ok", 3, ())
+    assert (found.status, found.lag, [(one.reason, one.records) for one in found.waiting]) == ("warning", 3, [("key_blocked", 2)])
 
 
 def test_the_successor_waits_for_the_commit(monkeypatch):
