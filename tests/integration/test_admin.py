@@ -121,6 +121,7 @@ def test_every_setting_of_a_topic_can_be_changed(cluster: ProcessCluster, admin:
     values |= dict.fromkeys(("leader.replication.throttled.replicas", "follower.replication.throttled.replicas"), "0:1,0:2")
     values |= {name: "RecordNameStrategy" for name in TOPIC_SETTINGS if name.endswith(".strategy")}
     values |= {"schema.validation.level": "content", "schema.validation.action": "warn", "chronik.retention.pause": "0-5"}
+    values["errors.deadletterqueue.retention.hold.enable"] = "true"
     for name, definition in TOPIC_SETTINGS.items():
         value = values.get(name) or ("true" if definition.type is SettingType.BOOLEAN else "7" if "level" in name else "2000000")
         resource = ConfigResource(ResourceType.TOPIC, topic)
