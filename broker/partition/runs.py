@@ -129,17 +129,26 @@ class _Page:
             return sum(selected(self.lengths, map(_FAILURE_BITS.__and__, self.marks))) if any(self.marks) else 0
         return sum(selected(self.lengths, map(any, zip(self.failures, map(_FAILURE_BITS.__and__, self.marks), strict=True))))
 
-    def tally(self, wall_ms: int) -> Tally:
+    def tally(self, wall_ms: int, earliest_ms: int) -> Tally:
         """It takes one step for each kind of run, not for each run."""
         if wall_ms in self.tally_holds:
             return self._tally
         self._tally = Counter()
-        kinds = Counter(zip(self.marks, self.failures, map(wall_ms.__lt__, self.times), self.lengths, strict=True))
+        are_all_later = earliest_ms > wall_ms and not self.parked
+        if are_all_later and self._is_uniform():
+            kinds = Counter([(self.marks[0], self.failures[0], True, sum(self.lengths))])
+        else:
+            kinds = Counter(zip(self.marks, self.failures, map(wall_ms.__lt__, self.times), self.lengths, strict=True))
         for (mark, failure, is_later, length), count in kinds.items():
             example = Run(0, length, mark & _FAILURE_BITS, NEVER if is_later else 0, mark >> 8 & 3, failure=failure)
             self._tally[example.state(wall_ms), exception_of(failure)] += count * length
-        self.tally_holds = range(wall_ms, min(filter(wall_ms.__lt__, self.times), default=NEVER))
+        next_due_ms = earliest_ms if are_all_later else min(filter(wall_ms.__lt__, self.times), default=NEVER)
+        self.tally_holds = range(wall_ms, next_due_ms)
         return self._tally
+
+    def _is_uniform(self) -> bool:
+        count = len(self.marks)
+        return self.marks == self.marks[:1] * count and self.failures.count(self.failures[0]) == count
 
     def pack(self) -> bytes:
         if not self.packed:
@@ -264,8 +273,10 @@ class RunTable:
 
     def sections(self, first: int, stop: int, wall_ms: int) -> Iterator[Section]:
         """The pages that may have a record from `first` to before `stop`."""
-        for page in self._pages[max(bisect_right(self._starts, first) - 1, 0) : bisect_left(self._starts, stop)]:
-            yield Section(page.firsts[0], page.firsts[-1] + page.lengths[-1], page.tally(wall_ms), map(page.run, range(len(page.firsts))))
+        for number in range(max(bisect_right(self._starts, first) - 1, 0), bisect_left(self._starts, stop)):
+            page = self._pages[number]
+            tally = page.tally(wall_ms, self._times[number])
+            yield Section(page.firsts[0], page.firsts[-1] + page.lengths[-1], tally, map(page.run, range(len(page.firsts))))
 
     def put(self, run: Run) -> None:
         """Add a run, or replace the one with its first offset."""
