@@ -138,10 +138,15 @@ class Model:
         topics = [alter.AlterShareGroupOffsetsRequestTopic(topic_name="jobs", partitions=partitions)]
         response = self.bench.ask_coordinator(alter.AlterShareGroupOffsetsRequest(group_id="g", topics=topics))
         assert not response.responses[0].partitions[0].error_code
-        self.jobs = {offset: Job(self.times[offset]) for offset in range(first, len(self.times))}
+        self.jobs = {offset: Job(self.times[offset]) for offset in range(first, len(self.times)) if self.is_kept(offset)}
         self.given_up, self.lost, self.old_letters = set(), 0, len(self.bench.records("dlq.g"))
 
+    def is_kept(self, offset):
+        """Retention also deletes finished jobs above the log start."""
+        return self.bench.partition().kept.count(offset, offset + 1)
+
     def notice_deletions(self):
+        assert all(map(self.is_kept, self.jobs))
         start = self.bench.partition().log_start_offset
         for offset in [offset for offset in self.jobs if offset < start]:
             assert self.kind == "losing"
@@ -159,6 +164,8 @@ class Model:
         self.notice_deletions()
         jobs, certain = report.jobs, self.jobs.keys() - self.replaced
         assert len(certain) <= lag == report.lag == jobs.unfinished <= len(self.jobs)
+        while not self.is_kept(first):
+            first += 1
         assert min(self.jobs, default=len(self.times)) <= first <= max(min(certain, default=len(self.times)), start)
         assert jobs.locked == len(self.held(*self.members))
         read = bench.partition().shares.writer.queues["g"].ledger.end_offset
@@ -193,4 +200,5 @@ def test_every_job_is_accounted_for(kind, seed, monkeypatch):
         model.step(model.fetch)
         model.step(model.acknowledge)
     assert not model.jobs.keys() - model.replaced and model.seen["letters"] and model.seen["leaders"]
+    model.pause()  # the first job may have been the last to finish
     assert {"losing": model.seen["lost"], "holding": model.bench.partition().log_start_offset, "compacted": model.replaced}[kind]
