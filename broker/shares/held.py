@@ -1,4 +1,4 @@
-"""What topics keep beyond their retention, and for whom. Pure."""
+"""Reports the bytes that topics keep beyond their retention, and their holders. Pure."""
 
 from __future__ import annotations
 

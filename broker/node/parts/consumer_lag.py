@@ -272,7 +272,7 @@ class ConsumerLag:
                 for name, number, value in entry.all_offsets():
                     topic = topics.get(name)
                     if self._is_bookkeeping(group, name) and is_finalized(self._image(), RELEASE_0_6):
-                        continue  # nothing commits there any more
+                        continue  # these offsets are no longer updated
                     if topic is not None and 0 <= number < len(topic.partitions) and value.topic_id in (b"", topic.topic_id):
                         watched.append(_Watched(group, name, number, topic.partitions[number].group_id, value))
                 yield LOOK * (len(watched) - before)
