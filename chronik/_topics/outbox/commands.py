@@ -34,7 +34,7 @@ def create(arguments: argparse.Namespace) -> int:
 
 
 def print_sql(arguments: argparse.Namespace) -> int:
-    print(*(f"{statement};" for statement in DIALECTS[arguments.database].creation().values()), sep="\n")
+    print(*(f"{statement};" for statement in DIALECTS[arguments.database].statements()), sep="\n")
     return 0
 
 

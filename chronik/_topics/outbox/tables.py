@@ -9,6 +9,14 @@ NewRow = tuple[str, bytes | None, bytes | None, str | None, str | None]
 CREATE_ADVICE = "Create the outbox's tables with `chronik outbox create`, or with chronik.create_outbox in a migration"
 KEY_PREFIX = "1, 200"
 """The part of a key that is indexed. PostgreSQL limits the size of an index entry."""
+TABLES = ("chronik_outbox", "chronik_outbox_plan", "chronik_outbox_relay")
+
+
+class Update(NamedTuple):
+    """A change of a table that exists. It may be repeated, and makes no writer wait. `is_needed`: a query that has a row until it is made."""
+
+    is_needed: str
+    statement: str
 
 
 class Dialect(NamedTuple):
@@ -27,6 +35,11 @@ class Dialect(NamedTuple):
     ids: str
     exists: str
     other_schemas: str
+    updates: tuple[Update, ...] = ()
+
+    def statements(self) -> list[str]:
+        """They create the tables, or update those of any earlier release."""
+        return [*self.creation().values(), *(update.statement for update in self.updates)]
 
     def creation(self) -> dict[str, str]:
         """The statements that create the tables and indexes, by their names."""
@@ -61,6 +74,14 @@ class Dialect(NamedTuple):
         return {statement.split()[5]: statement for statement in statements}
 
 
+def _never_truncated(table: str) -> Update:
+    """Vacuum truncates under an exclusive lock, which makes writers wait, and ends queries and dumps on a standby."""
+    return Update(
+        f"select 1 from pg_class where oid = '{table}'::regclass and strpos(concat(reloptions), 'vacuum_truncate') = 0",
+        f"alter table {table} set (vacuum_truncate = false, toast.vacuum_truncate = false)",
+    )
+
+
 POSTGRESQL = Dialect(
     name="postgresql",
     row_id="bigint generated always as identity primary key",
@@ -72,6 +93,7 @@ POSTGRESQL = Dialect(
     ids="id = any(translate(?, '[]', '{}')::bigint[])",
     exists="select 1 where to_regclass(?) is not null",
     other_schemas="select relnamespace::regnamespace::text from pg_class where relname = 'chronik_outbox' and not pg_table_is_visible(oid)",
+    updates=tuple(map(_never_truncated, TABLES)),
 )
 _SQLITE_NOW_S = "((julianday('now') - 2440587.5) * 86400)"
 SQLITE = Dialect(

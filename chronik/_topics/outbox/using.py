@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
+from chronik._topics.errors import TopicError
 from chronik._topics.outbox.tables import CREATE_ADVICE, DIALECTS, INSERT, POSTGRESQL, SQLITE, Dialect, NewRow, styled
 
 Parameters = Sequence[Sequence[object]]
@@ -28,13 +29,13 @@ class Connection(NamedTuple):
 
 
 def create_outbox(connection: Any) -> None:
-    """Create the tables of the outbox unless they exist. Call it in a migration, or in the setup of tests. It does not commit.
+    """Create the tables of the outbox, or update those of an earlier release. Call it in a migration, or in the setup of tests. It does not commit.
 
     Args:
         connection: any that `send` takes as `using`, such as `schema_editor.connection` in Django, or `op.get_bind()` in Alembic.
     """
     if is_a(connection, "sqlalchemy.engine.mock", "MockConnection"):  # Alembic only prints the SQL
-        for statement in _dialect(connection.dialect.name).creation().values():
+        for statement in _dialect(connection.dialect.name).statements():
             connection.execute(sys.modules["sqlalchemy"].text(statement))
     else:
         create_missing(connection_of(connection))
@@ -45,10 +46,13 @@ def create_missing(connection: Connection) -> None:
     for name, statement in connection.dialect.creation().items():
         if not connection.execute(connection.dialect.exists, [(name,)]):
             connection.execute(statement, ())
+    for update in connection.dialect.updates:
+        if connection.execute(update.is_needed, ()):
+            connection.execute(update.statement, ())
 
 
 def insert(using: object, rows: Sequence[NewRow]) -> None:
-    found = connection_of(using)
+    found = transaction_of(using)
     with _advised():
         found.execute(INSERT, rows)
 
@@ -79,15 +83,25 @@ async def _insert_with_driver(using: Any, rows: Sequence[NewRow]) -> None:
         raise TypeError(f"asend needs an asynchronous connection, but using= is a {_class_of(using)}; call send, or pass {_SUPPORTED}")
 
 
+def transaction_of(using: Any) -> Connection:
+    """`connection_of` for a write that must commit with the caller's. Raises TopicError if it is known that it would not."""
+    found = connection_of(using)
+    if _is_django(using):
+        _check_atomic_block(_of_django(using))
+    return found
+
+
 def connection_of(using: Any) -> Connection:
     """Raises TypeError for anything but a blocking connection to a supported database."""
     if _is_django(using):
-        using = sys.modules["django.db"].connections[using] if isinstance(using, str) else using
+        using = _of_django(using)
         return Connection(_dialect(using.vendor), partial(_execute_on_cursor, using, "format"))
     if is_a(using, "sqlalchemy.orm", "scoped_session"):
         using = using()
     if is_a(using, "sqlalchemy.orm", "Session"):
-        using = _flushed_connection(using)
+        from chronik._topics.outbox.sessions import connection_of_session
+
+        using = connection_of_session(using)
     if is_a(using, "sqlalchemy", "Connection"):
         return Connection(_dialect(using.dialect.name), partial(_execute_with_sqlalchemy, using))
     if is_a(using, "psycopg", "Connection") or is_a(using, "psycopg2.extensions", "connection"):
@@ -110,18 +124,20 @@ def _is_django(using: object) -> bool:
     return is_alias or is_proxy or is_a(using, "django.db.backends.base.base", "BaseDatabaseWrapper")
 
 
-def _flushed_connection(session: Any) -> Any:
-    """The session's changes go first, so that their locks put the rows of one key in order. SQLAlchemy 2.0 flushes only for its own queries."""
-    from sqlalchemy import table
-    from sqlalchemy.exc import InvalidRequestError
+def _of_django(using: Any) -> Any:
+    return sys.modules["django.db"].connections[using] if isinstance(using, str) else using
 
-    try:
-        if session.autoflush:
-            session.flush()
-    except InvalidRequestError as error:
-        if "already flushing" not in str(error):  # the caller is a listener of the session
-            raise
-    return session.connection(bind_arguments={"clause": table("chronik_outbox").insert()})  # a session that routes chooses the primary
+
+def _check_atomic_block(own: Any) -> None:
+    """Without any open transaction, the statement commits by itself, like the caller's other ones."""
+    if own.in_atomic_block:
+        return
+    others = [one.alias for one in sys.modules["django.db"].connections.all(initialized_only=True) if one.in_atomic_block]
+    if others and own.get_autocommit():
+        raise TopicError(
+            f"your transaction is on the database {others[0]!r}, but using= names {own.alias!r}, where a rollback would not undo it; "
+            f"pass using={others[0]!r}, or open atomic(using={own.alias!r}), too"
+        )
 
 
 def _execute_with_sqlalchemy(connection: Any, statement: str, parameters: Parameters) -> Rows:

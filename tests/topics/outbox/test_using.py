@@ -21,6 +21,7 @@ from sqlalchemy.ext import asyncio as sa_async
 
 import chronik
 from chronik._topics.outbox import using
+from tests.topics.outbox.support import Shop
 from tests.topics.support import Order, values
 
 pytestmark = pytest.mark.slow
@@ -134,6 +135,64 @@ def test_django(kafka, any_shop):
     subprocess.run([sys.executable, "-c", DJANGO % settings], check=True)
     kafka.relay(any_shop.url)
     assert values(numbers) == [1, 2, 3, 4, 5]
+
+
+TWO_DATABASES = """
+import chronik, django, pytest
+from django.conf import settings
+
+settings.configure(DATABASES={name: {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"} for name in ("default", "other")})
+django.setup()
+from django.db import connection, connections, transaction
+
+numbers = chronik.Topic("numbers", int)
+chronik.create_outbox("other")
+with transaction.atomic(using="other"):
+    chronik.create_outbox(connection)
+    for wrong in (connection, "default"):
+        with pytest.raises(chronik.TopicError, match="pass using='other'"):
+            numbers.send(-1, using=wrong)
+    numbers.send(1, using="other")
+    with transaction.atomic():
+        numbers.send(2, using=connection)
+numbers.send(3, using=connection)
+print([connections[name].cursor().execute("select value from chronik_outbox").fetchall() for name in ("other", "default")])
+"""
+
+
+def test_django_refuses_a_database_outside_the_open_transaction():
+    done = subprocess.run([sys.executable, "-c", TWO_DATABASES], capture_output=True, text=True, check=False)
+    assert done.stdout == "[[(b'1',)], [(b'2',), (b'3',)]]\n", done.stderr
+
+
+def test_a_session_with_two_databases_sends_only_where_it_writes(any_shop, tmp_path):
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Item(Base):
+        __tablename__ = "items"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+
+    default_shop = Shop(f"sqlite:///{tmp_path}/default.db")
+    default = engine_of(default_shop, "pysqlite")
+    items = engine_of(any_shop, "pysqlite" if "sqlite" in any_shop.url else "psycopg")
+    Base.metadata.create_all(items)
+    with orm.Session(default, binds={Item: items}) as session, session.begin():
+        item = Item(id=1)
+        session.add(item)
+        for _ in ("pending", "flushed"):
+            with pytest.raises(chronik.TopicError, match="one could commit without the other"):
+                numbers.send(-1, using=session)
+        numbers.send(1, using=session.connection(bind_arguments={"mapper": Item}))
+    with orm.Session(default, binds={Item: items}) as session, session.begin():
+        only_read = session.get(Item, 1)
+        numbers.send(only_read.id, using=session)
+    with orm.Session(binds={Item: items, sa.table("others"): default}) as session, session.begin():
+        with pytest.raises(chronik.TopicError, match="no default database"):
+            numbers.send(-1, using=session)
+        session.add(Item(id=2))
+        numbers.send(2, using=session)
+    assert (any_shop.count(), default_shop.count()) == (2, 1)
 
 
 def test_a_session_writes_its_changes_first_and_a_listener_may_send(any_shop):
