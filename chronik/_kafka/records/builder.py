@@ -125,12 +125,15 @@ def renumbered(records: bytes, count: int) -> bytearray:
 def _encode(records: Sequence[Record], base_timestamp: int) -> bytes:
     parts: list[bytes] = []
     varints, previous, head = _VARINTS, None, b""
+    names = _Names()
     for offset_delta, (_, timestamp, key, value, headers) in enumerate(records):
         if timestamp != previous:
             previous, head = timestamp, b"\0" + varint(timestamp - base_timestamp)
         key_length, value_length = varints[-1 if key is None else len(key)], varints[-1 if value is None else len(value)]
-        tail = varints[len(headers)] + b"".join(_field(name.encode()) + _field(content) for name, content in headers) if headers else b"\0"
-        body = b"".join((head, varints[offset_delta], key_length, key or b"", value_length, value or b"", tail))
+        fields = [head, varints[offset_delta], key_length, key or b"", value_length, value or b"", varints[len(headers)]]
+        for name, content in headers:
+            fields += (names[name], varints[-1 if content is None else len(content)], content or b"")
+        body = b"".join(fields)
         parts += (varints[len(body)], body)
     return b"".join(parts)
 
@@ -148,8 +151,13 @@ class _Varints(dict[int, bytes]):
 _VARINTS = _Varints()
 
 
-def _field(content: bytes | None) -> bytes:
-    return b"\x01" if content is None else varint(len(content)) + content
+class _Names(dict[str, bytes]):
+    """Remembers the encodings of the names of headers, which most records of a batch share."""
+
+    def __missing__(self, name: str) -> bytes:
+        encoded = name.encode()
+        self[name] = varint(len(encoded)) + encoded
+        return self[name]
 
 
 def varint(number: int) -> bytes:

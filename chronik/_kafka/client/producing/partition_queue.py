@@ -206,5 +206,7 @@ def _unknown_result(error: Exception) -> UnknownResultError:
 
 def size_of(record: Record) -> int:
     """At least its bytes in a batch."""
-    headers = sum(len(name) + len(value or b"") + 8 for name, value in record.headers) if record.headers else 0
-    return 32 + len(record.key or b"") + len(record.value or b"") + headers
+    size = 32 + len(record.key or b"") + len(record.value or b"")
+    for name, value in record.headers:
+        size += len(name) + len(value or b"") + 8
+    return size
