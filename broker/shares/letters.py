@@ -10,6 +10,7 @@ from broker.partition.runs import Run
 from broker.shares.attempts import Cause
 from broker.shares.window import Window
 from chronik._kafka.dead_letters import HEADER_PREFIX
+from chronik._kafka.record_ids import identified
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, RecordError, read_batch
@@ -101,9 +102,11 @@ class Letters:
         message = _MESSAGES[Cause(run.cause)] if reason is None else reason.decode()
         facts = {**self._origin._asdict(), "offset": record.offset, "delivery.count": run.deliveries, "message": message}
         headers = [(HEADER_PREFIX + name, str(value).encode()) for name, value in facts.items()]
-        own_headers = [header for header in record.headers if not header[0].startswith(HEADER_PREFIX)]
-        copy = Record(0, self._wall_ms, record.key, record.value, [*own_headers, *headers])
-        return copy if copies else Record(0, self._wall_ms, None, None, headers)
+        if not copies:
+            return Record(0, self._wall_ms, None, None, headers)
+        job = identified(record, self._origin.topic, self._origin.partition)
+        own_headers = [header for header in job.headers if not header[0].startswith(HEADER_PREFIX)]
+        return Record(0, self._wall_ms, record.key, record.value, [*own_headers, *headers])
 
 
 def _parse(batch: memoryview) -> dict[int, Record] | None:

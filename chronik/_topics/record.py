@@ -10,6 +10,7 @@ from typing import Generic, TypeVar
 from uuid import UUID
 
 from chronik._kafka.holds import held_until_ms
+from chronik._kafka.record_ids import ID_HEADER, id_of
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._topics.times import EPOCH
 
@@ -31,13 +32,14 @@ class Record(Generic[T_co]):
     Attributes:
         value: of the topic's type.
         key: as text, also if it was sent as a number or UUID.
-        headers: by name. If a name is repeated, its last value.
+        headers: by name. If a name is repeated, its last value. The header `chronik.id` is left out.
         topic: the name of its topic.
         partition: the number of its partition.
-        offset: its place in the partition. With topic and partition, it identifies the record.
+        offset: its place in the partition. It does not identify the value: a resent value has a new offset, and a restored topic uses offsets again.
         timestamp: when it was sent, in UTC.
         attempt: in a handler, 1 for the first try, 2 after the first failure, and so on.
         group: in a handler, its group.
+        id: identifies the value within its topic, also when it is retried, resent or restored. It can be the idempotency key of another service.
     """
 
     value: T_co
@@ -49,6 +51,7 @@ class Record(Generic[T_co]):
     timestamp: datetime = EPOCH
     attempt: int = 1
     group: str = field(default="", compare=False)
+    id: str = field(default="", compare=False, repr=False)
 
     @property
     def due_at(self) -> datetime | None:
@@ -59,16 +62,19 @@ class Record(Generic[T_co]):
 def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt: int = 1, group: str = "") -> Record[T]:
     """With a hook, each call needs one. The constructor of a frozen dataclass would take several times as long."""
     record: Record[T] = object.__new__(Record)
+    headers = headers_of(stored)
+    headers.pop(ID_HEADER, None)
     fields = {
         "value": value,
         "key": None if stored.key is None else stored.key.decode(errors=_LOSSLESS),
-        "headers": headers_of(stored) if stored.headers else {},
+        "headers": headers,
         "topic": topic,
         "partition": partition,
         "offset": stored.offset,
         "timestamp": _moment(stored.timestamp),
         "attempt": attempt,
         "group": group,
+        "id": id_of(stored, topic, partition),
     }
     object.__setattr__(record, "__dict__", fields)
     return record

@@ -12,11 +12,13 @@ from typing import Any, Generic, TypeVar, cast
 
 from chronik._clock import wall_time
 from chronik._kafka.dead_letters import RESENT_FOR
+from chronik._kafka.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._kafka.sharing import DELIVER_AT
 from chronik._topics import handlers, tracing
 from chronik._topics.errors import InvalidValueError, SendError, translated
 from chronik._topics.handlers import Decorator, Function, Handler
+from chronik._topics.ids import Id, chosen_id, new_id
 from chronik._topics.link import Destination, Link, link_to
 from chronik._topics.outbox.tables import NewRow
 from chronik._topics.outbox.using import ainsert, insert
@@ -76,6 +78,7 @@ class Topic(Generic[T]):
         value: T,
         *,
         key: Key = None,
+        id: Id | None = None,
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
@@ -86,6 +89,8 @@ class Topic(Generic[T]):
         Args:
             value: of the topic's type.
             key: a str, int, UUID or bytes. Values with the same key stay in the order in which they were sent.
+            id: a str, int or UUID that becomes `Record.id`. By default each value gets a new one. The topic also stores values with the same
+                id, but `Record.is_new` is true for only one of them.
             headers: names with str or bytes.
             delay: handlers get the value only after so many seconds, or after this timedelta.
             at: handlers get the value only at this time, which needs a time zone.
@@ -97,18 +102,19 @@ class Topic(Generic[T]):
             SendError: the cluster has refused the value, or has not confirmed it within the timeout.
         """
         if using is not None:
-            insert(using, self._rows([self._record(None, value, key, _headers(headers, delay, at))]))
+            insert(using, self._rows([self._record(None, value, key, id, _headers(headers, delay, at))]))
             return
         link = link_to(self._destination)
         self._register(link)
         with tracing.sending(self.name):
-            write(link.producer, self.name, [self._record(link, value, key, _headers(headers, delay, at))])
+            write(link.producer, self.name, [self._record(link, value, key, id, _headers(headers, delay, at))])
 
     async def asend(
         self,
         value: T,
         *,
         key: Key = None,
+        id: Id | None = None,
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
@@ -116,19 +122,20 @@ class Topic(Generic[T]):
     ) -> None:
         """`send` for coroutines. If it is cancelled, the value may be stored nevertheless."""
         if using is not None:
-            await ainsert(using, self._rows([self._record(None, value, key, _headers(headers, delay, at))]))
+            await ainsert(using, self._rows([self._record(None, value, key, id, _headers(headers, delay, at))]))
             return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
         with tracing.sending(self.name):
-            await loop_sender(link.producer).write_one(self.name, self._record(link, value, key, _headers(headers, delay, at)))
+            await loop_sender(link.producer).write_one(self.name, self._record(link, value, key, id, _headers(headers, delay, at)))
 
     def send_many(
         self,
         values: Iterable[T],
         *,
         key: Key | Callable[[T], Key] = None,
+        id: Callable[[T], Id] | None = None,
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
@@ -138,16 +145,17 @@ class Topic(Generic[T]):
 
         Args:
             values: they are taken in portions of up to 5,000, so a generator can yield more than fits in memory.
-            key: one for all values, or a function that returns the key of a value. The other arguments are those of `send`.
+            key: one for all values, or a function that returns the key of a value.
+            id: a function that returns the id of a value. The other arguments are those of `send`.
         """
         if using is not None:
-            for _, records in self._portions(None, values, key, _headers(headers, delay, at)):
+            for _, records in self._portions(None, values, key, id, _headers(headers, delay, at)):
                 insert(using, self._rows(records))
             return
         link = link_to(self._destination)
         self._register(link)
         with tracing.sending(self.name):
-            for sent, records in self._portions(link, values, key, _headers(headers, delay, at)):
+            for sent, records in self._portions(link, values, key, id, _headers(headers, delay, at)):
                 write(link.producer, self.name, records, sent)
 
     async def asend_many(
@@ -155,6 +163,7 @@ class Topic(Generic[T]):
         values: Iterable[T],
         *,
         key: Key | Callable[[T], Key] = None,
+        id: Callable[[T], Id] | None = None,
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
@@ -162,14 +171,14 @@ class Topic(Generic[T]):
     ) -> None:
         """`send_many` for coroutines."""
         if using is not None:
-            for _, records in self._portions(None, values, key, _headers(headers, delay, at)):
+            for _, records in self._portions(None, values, key, id, _headers(headers, delay, at)):
                 await ainsert(using, self._rows(records))
             return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
         with tracing.sending(self.name):
-            for sent, records in self._portions(link, values, key, _headers(headers, delay, at)):
+            for sent, records in self._portions(link, values, key, id, _headers(headers, delay, at)):
                 await loop_sender(link.producer).write(self.name, records, sent)
 
     def handler(
@@ -232,28 +241,31 @@ class Topic(Generic[T]):
         with translated(SendError):
             self._values.register(link.schemas)
 
-    def _record(self, link: Link | None, value: T, key: Key, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
+    def _record(self, link: Link | None, value: T, key: Key, id: Id | None, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
         """Without a link, it is for the outbox."""
         data = self._values.encode(value, None if link is None else link.schemas)
-        return KafkaRecord(0, int(1000 * wall_time()), key_bytes(key), data, headers)
+        id_header = ID_HEADER, new_id() if id is None else chosen_id(id)
+        return KafkaRecord(0, int(1000 * wall_time()), key_bytes(key), data, (*headers, id_header))
 
     def _rows(self, records: Sequence[KafkaRecord]) -> list[NewRow]:
-        """The records of one call have the same headers."""
-        headers = json.dumps(headers_of(records[0])) if records[0].headers else None
-        return [(self.name, one.key, one.value, headers, self._values.schema_text) for one in records]
+        return [(self.name, one.key, one.value, json.dumps(headers_of(one)), self._values.schema_text) for one in records]
 
     def _portions(
-        self, link: Link | None, values: Iterable[T], key: Any, headers: Sequence[tuple[str, bytes]]
+        self, link: Link | None, values: Iterable[T], key: Any, id: Callable[[T], Id] | None, headers: Sequence[tuple[str, bytes]]
     ) -> Iterator[tuple[int, list[KafkaRecord]]]:
         """Yield each portion with the number of values before it."""
         if isinstance(values, str | bytes | dict):
             raise TypeError(f"send_many takes a list or another iterable of values, not one {type(values).__name__}")
+        if id is not None and not callable(id):
+            raise TypeError("each value needs its own id, so send_many takes a function, as in id=lambda order: order.number")
         sent = 0
         records: list[KafkaRecord] = []
         size_bytes = 0
         try:
             for value in values:
-                records.append(self._record(link, value, key(value) if callable(key) else key, headers))
+                own_key = key(value) if callable(key) else key
+                own_id = None if id is None else id(value)
+                records.append(self._record(link, value, own_key, own_id, headers))
                 size_bytes += len(records[-1].value or b"")
                 if len(records) >= PORTION_VALUES or size_bytes >= PORTION_BYTES:
                     yield sent, records
@@ -273,6 +285,7 @@ class Topic(Generic[T]):
 def _headers(given: Headers | None, delay: float | timedelta | None, at: datetime | None) -> Sequence[tuple[str, bytes]]:
     headers: dict[str, str | bytes] = {**(given or {}), **tracing.current_headers()}
     headers.pop(RESENT_FOR, None)  # from a record whose headers are passed on; it would hide the new value from other groups
+    headers.pop(ID_HEADER, None)  # likewise; the new value would count as a repeat
     if delay is not None and at is not None:
         raise ValueError("give either delay or at")
     if delay is not None:

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 
+from chronik._kafka.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record
 from chronik._topics.errors import Retry
 from chronik._topics.failures import unwrapped
@@ -36,7 +37,7 @@ def sending(topic: str) -> AbstractContextManager[object]:
 def processing(topic: str, group: str, partition: int, record: Record) -> AbstractContextManager[object]:
     """Inside it, the present span is a child of the sender's."""
     trace = sys.modules.get("opentelemetry.trace")
-    if trace is None or (not record.headers and isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)):
+    if trace is None or (not _may_have_context(record) and isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)):
         return _NOTHING
     from opentelemetry import context, propagate
 
@@ -49,6 +50,10 @@ def processing(topic: str, group: str, partition: int, record: Record) -> Abstra
         stack.callback(context.detach, context.attach(propagate.extract(headers_of(record), context.Context())))
         stack.enter_context(_span("process", topic, attributes))
         return stack.pop_all()
+
+
+def _may_have_context(record: Record) -> bool:
+    return any(name != ID_HEADER for name, _ in record.headers)
 
 
 @contextmanager

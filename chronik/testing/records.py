@@ -8,6 +8,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
+from chronik._kafka.record_ids import ID_HEADER
 from chronik.testing.schemas import Schema, packed
 
 __tracebackhide__ = True  # as in `cluster`
@@ -17,7 +18,10 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Record(NamedTuple):
-    """One committed record: `topic`, `partition`, `offset`, `timestamp` in ms since 1970, `key` and `value` as bytes, and `headers` as pairs."""
+    """One committed record: `topic`, `partition`, `offset`, `timestamp` in ms since 1970, `key` and `value` as bytes, and `headers` as pairs.
+
+    The header `chronik.id`, which differs in each run, is left out. `Topic.read` gives the ids.
+    """
 
     topic: str
     partition: int
@@ -30,7 +34,8 @@ class Record(NamedTuple):
 
 def received(topic: str, row: list[Any]) -> Record:
     partition, offset, timestamp, key, value, headers = row
-    return Record(topic, partition, offset, timestamp, _bytes(key), _bytes(value), tuple((name, _bytes(content)) for name, content in headers))
+    pairs = tuple((name, _bytes(content)) for name, content in headers if name != ID_HEADER)
+    return Record(topic, partition, offset, timestamp, _bytes(key), _bytes(value), pairs)
 
 
 def data_to_send(items: Iterable[Any], schema: Schema | None, what: str) -> dict[str, Any]:

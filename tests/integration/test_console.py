@@ -16,7 +16,9 @@ from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.producing.producer import Producer
+from chronik._kafka.dead_letters import resent
 from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatResponse
+from chronik._kafka.record_ids import identified
 from chronik._kafka.records.reader import Record
 from tests.integration.commands import ctl
 from tests.integration.console import MARKS, opened
@@ -374,7 +376,7 @@ def test_a_dead_letter_goes_back_to_its_queue(console, cluster, client):
     console.page.get_by_role("link", name="Show the original").click()
     expect(console.page.locator("pre").first).to_have_text("resize")
     first, second = stored(client, "jobs")
-    assert (second.key, second.value, second.headers[:-1]) == (first.key, b"resize", (*first.headers, ("__dlq.errors.resent.for", b"workers")))
+    assert (second.key, second.value, second.headers[:-1]) == (first.key, b"resize", resent(identified(first, "jobs", 0), "workers").headers)
     console.open("groups?search=workers")
     expect(console.row("workers").get_by_role("cell").nth(5)).to_have_text("1")
 

@@ -13,6 +13,7 @@ from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.client.queues import letters
 from chronik._kafka.client.queues.jobs import Place, Selection
 from chronik._kafka.dead_letters import Origin, has_content, origin_of, resent
+from chronik._kafka.record_ids import identified
 from chronik._kafka.records.reader import Record
 from gateway.console.display import PARTS, Display, Typed
 from gateway.console.reading import read_one
@@ -69,13 +70,13 @@ def resend(visit: Changing, body: Stored) -> Response:
     record = read_one(visit.client, body.topic, body.partition, body.offset)
     origin = origin_of(record)
     if origin is None:
-        return _write(visit.client, body.topic, body.partition, record)
+        return _write(visit.client, body.topic, body.partition, identified(record, body.topic, body.partition))
     return _resend_letter(visit.client, body, record, origin)
 
 
 def _resend_letter(client: Client, place: Stored, letter: Record, origin: Origin) -> Response:
     if not letters.has_states(client, origin.group):
-        job = letter if has_content(letter) else read_one(client, origin.topic, origin.partition, origin.offset)
+        job = letter if has_content(letter) else identified(read_one(client, *origin[:3]), origin.topic, origin.partition)
         return _write(client, origin.topic, origin.partition, resent(job, origin.group))
     targets = letters.LetterList(client, origin.group, Selection(topic=place.topic, partition=place.partition, offset=place.offset)).targets()
     done = letters.resend(client, origin.group, targets)

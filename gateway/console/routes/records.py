@@ -24,6 +24,7 @@ from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.client.queues.jobs import Place
 from chronik._kafka.client.queues.letters import state_of
 from chronik._kafka.dead_letters import MESSAGE_HEADER, RESENT_FOR, origin_of, resent, unmarked
+from chronik._kafka.record_ids import without_id
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Operation, Resource
 from gateway.console.display import PARTS, Display, plain
@@ -122,10 +123,11 @@ def show(visit: Reading, topic: Name, partition: Int, offset: Long, key_view: Vi
 
 
 def _for_editing(record: Record) -> Record:
-    """An edited letter is only for its own group, and so is an edited copy of one."""
+    """An edited letter is only for its own group, and so is an edited copy of one. Only a letter keeps its id: the others become new values."""
     origin = origin_of(record)
     group = origin.group if origin else (dict(record.headers).get(RESENT_FOR) or b"").decode(errors="replace")
-    return resent(record, group) if group else unmarked(record)
+    edited = record if origin else without_id(record)
+    return resent(edited, group) if group else unmarked(edited)
 
 
 def _letter_state(visit: Visit, place: Place) -> str | None:

@@ -18,6 +18,7 @@ from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.client.queues.provisioning import find_topic
 from chronik._kafka.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_ticket
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.record_ids import identified
 from chronik._kafka.records.compression import Codec
 from chronik._kafka.records.reader import Record
 
@@ -78,7 +79,8 @@ class Resender:
         own = [(origin, letter) for letter in letters if (origin := origin_of(letter)) is not None and origin.group == self._group]
         stored = {} if edited else originals(self._client, [origin for origin, letter in own if origin[:2] in self._tps and not has_content(letter)])
         for origin, letter in own:
-            job = edited or (letter if has_content(letter) else stored.get(origin))
+            original = identified(stored[origin], origin.topic, origin.partition) if origin in stored else None
+            job = edited or (letter if has_content(letter) else original)
             if job is None or origin[:2] not in self._tps:
                 self._result.missing.append(origin)
             else:
