@@ -3,45 +3,39 @@
 from __future__ import annotations
 
 import os
-import struct
-import time
-from binascii import hexlify
-from functools import partial
 from itertools import count
 from uuid import UUID
 
 from chronik._kafka.record_ids import ID_BYTES_MAX, id_text
 
 Id = str | int | UUID
-_SEED_NS = 10_000_000
-_pack = struct.Struct(">QQ").pack
-_time_ns = partial(time.time_ns)  # as in `chronik._clock`
+_SERIES_MS = 10
 
 
 class IdSource:
-    """Makes ids of 32 hex digits: the time in nanoseconds, and a counter that begins at a random number. Any thread may use it.
+    """Makes ids of 32 hex digits: the time, 64 random bits, and a counter. Any thread may use it.
 
-    Random bytes for each id would cost a system call. The counter begins anew after 10 ms, so the clones of a process or machine do not share it.
+    Random bits for each id would cost a system call, so a series of ids shares them. It lasts 10 ms, so the clones of a machine do not share it.
     """
 
     def __init__(self) -> None:
-        self.seed()
+        self.begin_series()
 
-    def seed(self) -> None:
-        self._counter = count(int.from_bytes(os.urandom(8)) >> 1)
-        self._seeded_ns = _time_ns()
+    def begin_series(self, now_ms: int = 0) -> None:
+        pattern = f"{now_ms:011x}{os.urandom(8).hex()}%05x".encode()
+        self._series = map(pattern.__mod__, count())
+        self._began_ms = now_ms
 
-    def new(self) -> bytes:
-        now_ns = _time_ns()
-        if not 0 <= now_ns - self._seeded_ns < _SEED_NS:
-            self.seed()
-        return hexlify(_pack(now_ns, next(self._counter)))
+    def new(self, now_ms: int) -> bytes:
+        if not 0 <= now_ms - self._began_ms < _SERIES_MS:
+            self.begin_series(now_ms)
+        return next(self._series)
 
 
 _source = IdSource()
 new_id = _source.new
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_source.seed)
+    os.register_at_fork(after_in_child=_source.begin_series)
 
 
 def chosen_id(given: Id) -> bytes:

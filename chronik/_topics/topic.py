@@ -244,8 +244,9 @@ class Topic(Generic[T]):
     def _record(self, link: Link | None, value: T, key: Key, id: Id | None, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
         """Without a link, it is for the outbox."""
         data = self._values.encode(value, None if link is None else link.schemas)
-        id_header = ID_HEADER, new_id() if id is None else chosen_id(id)
-        return KafkaRecord(0, int(1000 * wall_time()), key_bytes(key), data, (*headers, id_header))
+        now_ms = int(1000 * wall_time())
+        id_header = ID_HEADER, new_id(now_ms) if id is None else chosen_id(id)
+        return KafkaRecord(0, now_ms, key_bytes(key), data, (*headers, id_header) if headers else (id_header,))
 
     def _rows(self, records: Sequence[KafkaRecord]) -> list[NewRow]:
         return [(self.name, one.key, one.value, json.dumps(headers_of(one)), self._values.schema_text) for one in records]

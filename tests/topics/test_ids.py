@@ -71,18 +71,17 @@ def test_headers_that_are_passed_on_get_a_new_id(kafka):
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_the_child_of_a_fork_makes_other_ids_also_if_the_clock_stands(monkeypatch):
-    monkeypatch.setattr(ids, "_time_ns", lambda: 1)
-    ids.new_id()
+def test_the_child_of_a_fork_makes_other_ids_also_if_the_clock_stands():
+    ids.new_id(1000)
     reading, writing = os.pipe()
     child = os.fork()
     if not child:
-        os.write(writing, ids.new_id())
+        os.write(writing, ids.new_id(1000))
         os._exit(0)
     os.waitpid(child, 0)
     os.close(writing)
     with open(reading, "rb") as pipe:
-        assert len({pipe.read(), ids.new_id(), ids.new_id()}) == 3
+        assert len({pipe.read(), ids.new_id(1000), ids.new_id(1000)}) == 3
 
 
 def test_the_header_of_another_producer_becomes_a_safe_text(kafka):
