@@ -27,6 +27,7 @@ __all__ = [
     "WriteError",
     "around_call",
     "create_outbox",
+    "every",
     "lifespan",
     "program",
     "read_topic",
@@ -44,6 +45,7 @@ _HOMES = {
     "Records": "_topics.reading",
     "Topic": "_topics.topic",
     "create_outbox": "_topics.outbox.using",
+    "every": "_topics.schedules.declaring",
 }
 
 TYPE_CHECKING = False  # without the import of `typing`
@@ -68,6 +70,7 @@ if TYPE_CHECKING:
     from chronik._topics.record import Record as Record
     from chronik._topics.running import Running as Running
     from chronik._topics.running import running as running
+    from chronik._topics.schedules.declaring import every as every
     from chronik._topics.topic import Topic as Topic
 else:  # a type checker that sees this function accepts every name
 

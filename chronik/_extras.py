@@ -16,12 +16,14 @@ _PROTOBUF = {"google.protobuf": "protobuf>=5.29.5", "google.type": "googleapis-c
 _JSON_SCHEMA = {"jsonschema": "jsonschema>=4.23", "referencing": "referencing>=0.35"}
 _METRICS = {"prometheus_client": "prometheus-client>=0.20"}
 _TIME_ZONES = {"tzdata": "tzdata"} if sys.platform == "win32" else {}
+_SCHEDULES = {"cronsim": "cronsim>=2.9", **_TIME_ZONES}
 _UVLOOP = {} if sys.platform == "win32" else {"uvloop": "uvloop>=0.19"}
 _RE2 = {} if sys.platform == "darwin" else {"re2": "google-re2>=1.1"}
 _SQL = {"duckdb": "duckdb>=2.0.1", "pyarrow": "pyarrow>=26", **_TIME_ZONES, **_PROTOBUF, **_JSON_SCHEMA}
 
 EXTRAS: dict[str, dict[str, str]] = {
     "protobuf": _PROTOBUF,
+    "schedules": _SCHEDULES,
     "sql": _SQL,
     "delta": {**_SQL, "deltalake": "deltalake>=1.7"},
     "celery": {"celery": "celery>=5.5"},
@@ -53,6 +55,7 @@ EXTRAS: dict[str, dict[str, str]] = {
         **_METRICS,
         **_PROTOBUF,
         **_JSON_SCHEMA,
+        **_SCHEDULES,
     },
 }
 """The requirements of each extra on this system, by module. A test compares them with pyproject.toml."""

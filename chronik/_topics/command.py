@@ -28,6 +28,7 @@ from chronik._topics.outbox.commands import url_of
 from chronik._topics.outbox.relay import Relay
 from chronik._topics.reloading import STOP_SIGNALS, run_with_reload
 from chronik._topics.running import WATCH_S, Running, working
+from chronik._topics.schedules.workers import worker_for
 from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
@@ -169,7 +170,7 @@ def _end_process_in(seconds: float, code: int) -> None:
 
 
 async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals, address: tuple[str, int] | None) -> None:
-    workers = list(map(Worker, handlers))
+    workers = list(map(worker_for, handlers))
     if address is not None:
         from chronik._topics.probe import serve_probe
 

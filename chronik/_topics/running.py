@@ -9,10 +9,12 @@ from contextlib import asynccontextmanager, suppress
 from typing import NoReturn
 
 from chronik._clock import monotonic
+from chronik._kafka.client.retries import Backoff
 from chronik._topics.errors import TopicError, explained
 from chronik._topics.failures import enable_log
 from chronik._topics.handlers import handlers_of
 from chronik._topics.hooks import inside_lifespans, lifespans
+from chronik._topics.schedules.workers import worker_for
 from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
@@ -33,7 +35,7 @@ class Running:
         """
         now_s = monotonic()
         stuck = next(filter(None, (worker.timeouts.problem(now_s) for worker in self._workers)), None)
-        return stuck or self._first(lambda worker: worker.crash or worker.errors.lasting(now_s))
+        return stuck or self._first(lambda errors: errors.lasting(now_s))
 
     async def wait(self) -> NoReturn:
         """Wait for as long as the handlers can work, also through outages.
@@ -43,7 +45,7 @@ class Running:
                 places of a handler.
         """
         while True:
-            problem = self._first(lambda worker: worker.crash or worker.errors.final(monotonic()))
+            problem = self._first(lambda errors: errors.final(monotonic()))
             if problem is not None:
                 raise TopicError(problem)
             for worker in self._workers:
@@ -51,9 +53,9 @@ class Running:
                     raise TopicError(f"stuck calls have taken all places: {worker.timeouts.problem(monotonic())}")
             await asyncio.sleep(WATCH_S)
 
-    def _first(self, error_of: Callable[[Worker], Exception | None]) -> str | None:
+    def _first(self, error_of: Callable[[Backoff], Exception | None]) -> str | None:
         for worker in self._workers:
-            error = error_of(worker)
+            error = worker.failure or next(filter(None, map(error_of, worker.backoffs)), None)
             if error is not None:
                 return f"{worker.handler.name} cannot work: {explained(error)}"
         return None
@@ -66,12 +68,12 @@ async def running(*handlers: Callable[..., object]) -> AsyncIterator[Running]:
     If the cluster is away, the block is entered nevertheless, and the handlers begin when it is back.
 
     Args:
-        handlers: functions with `Topic.handler`. By default, all that are declared in this process.
+        handlers: functions with `Topic.handler` or `every`. By default, all that are declared in this process.
 
     Raises:
         TopicError: the cluster refuses the login, or the settings of a handler.
     """
-    workers = list(map(Worker, handlers_of(handlers)))
+    workers = list(map(worker_for, handlers_of(handlers)))
     async with inside_lifespans():
         try:
             async with working(workers):
@@ -94,7 +96,7 @@ async def working(workers: Sequence[Worker]) -> AsyncIterator[None]:
     enable_log()
     try:
         for worker in workers:
-            log.info("%s", _description(worker))
+            log.info("%s", worker.description())
         await _all(worker.prepare() for worker in workers)
         for worker in workers:
             worker.start()
@@ -111,10 +113,3 @@ async def _all(steps: Iterable[Awaitable[None]]) -> None:
     for failure in await asyncio.gather(*steps, return_exceptions=True):
         if failure is not None:
             raise failure
-
-
-def _description(worker: Worker) -> str:
-    handler = worker.handler
-    order = ", in the order of each key" if handler.group.is_ordered else ""
-    limits = f"concurrency {handler.concurrency}, attempts {handler.group.attempts or 'unlimited'}{order}"
-    return f"{handler.name} handles topic {handler.topic} in group {handler.group.name} at {worker.link.name}: {limits}"

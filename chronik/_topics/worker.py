@@ -67,7 +67,7 @@ async def on_own_thread(function: Callable[[], Result]) -> Result:
 
 
 class Worker:
-    """The member of a group that works for one handler. Taskiq and the test fixture have subclasses."""
+    """The member of a group that works for one handler. Schedules, Taskiq and the test fixture have subclasses."""
 
     rollout_s = ROLLOUT_S
 
@@ -106,6 +106,16 @@ class Worker:
         return len(self._calls)
 
     @property
+    def failure(self) -> Exception | None:
+        """Why one of its threads has ended."""
+        return self.crash
+
+    @property
+    def backoffs(self) -> list[Backoff]:
+        """The errors of each of its threads."""
+        return [self.errors]
+
+    @property
     def is_working(self) -> bool:
         return self._delivery_limit > 0 and not self._is_stopping
 
@@ -126,6 +136,12 @@ class Worker:
     def oldest_call_s(self, now_s: float) -> float:
         return max([0.0, *(now_s - call.began_s for call in list(self._calls))])
 
+    def description(self) -> str:
+        handler = self.handler
+        order = ", in the order of each key" if handler.group.is_ordered else ""
+        limits = f"concurrency {handler.concurrency}, attempts {handler.group.attempts or 'unlimited'}{order}"
+        return f"{handler.name} handles topic {handler.topic} in group {handler.group.name} at {self.link.name}: {limits}"
+
     async def prepare(self) -> None:
         """Raises TopicError if the cluster refuses the handler. One that is away is waited for after `start`."""
         self.handler.values.check_type()
@@ -136,8 +152,8 @@ class Worker:
         handler = self.handler
         self._context = copy_context()
         self._owner = asyncio.current_task()
-        provisioner = Provisioner(handler.group.name, create_topic, self._ensure_group, None, log)
-        member = member_name(handler.name)
+        provisioner = Provisioner(handler.group.name, self._create_topic, self._ensure_group, None, log)
+        member = self._member_name()
         consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, provisioner, self._call_for_jobs, log, member)
         self._consumer = consumer
         self.errors = consumer.errors
@@ -189,13 +205,19 @@ class Worker:
         else:
             await on_own_thread(close)
 
+    def _member_name(self) -> str:
+        return member_name(self.handler.name)
+
+    def _create_topic(self, client: Client, name: str) -> None:
+        create_topic(client, name)
+
     def _ensure_group(self, client: Client) -> None:
         self._delivery_limit = ensure_group(self.handler.group, client)
 
     def _prepare(self) -> None:
         try:
             with self.link.client(REQUEST_S) as client:
-                ensure_topic(client, self.handler.topic, create_topic)
+                ensure_topic(client, self.handler.topic, self._create_topic)
                 self._ensure_group(client)
         except (ClientError, OSError) as error:
             if not is_retriable(error):

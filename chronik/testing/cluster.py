@@ -381,6 +381,16 @@ class Cluster:
         with self._used_by_topics():
             return await run_handlers(handlers, check, timeout, seconds_of(due_within, "due_within"))
 
+    def tick(self, schedule: Callable[..., object], timeout: float = TIMEOUT_S) -> datetime:
+        """Make the next tick of a function with `chronik.every` due, and return its time. `run` then calls the function.
+
+        Each call moves one tick on. Raises AssertionError if the run of the tick before is not finished after `timeout` seconds.
+        """
+        from chronik.testing.schedules import add_tick
+
+        with self._used_by_topics():
+            return add_tick(schedule, timeout)
+
     def sent(self, topic: chronik.Topic[Value]) -> list[chronik.Record[Value]]:
         """All that was sent to a `chronik.Topic`, also by handlers, oldest first. Each record has its `value`, `key` and `due_at`."""
         if isinstance(topic, str):

@@ -27,6 +27,8 @@ from chronik._topics.handlers import Handler, handlers_of
 from chronik._topics.hooks import inside_lifespans
 from chronik._topics.record import due_time
 from chronik._topics.running import working
+from chronik._topics.schedules.declaring import rules
+from chronik._topics.schedules.workers import ScheduleWorker
 from chronik._topics.worker import Worker, on_own_thread
 
 POLL_S = 0.02
@@ -107,6 +109,10 @@ class _TestWorker(Worker):
             super()._settle(consumer, job, decision._replace(wait_s=0))
 
 
+class _TestScheduleWorker(_TestWorker, ScheduleWorker):
+    """Handles the runs that `Cluster.tick` has added. The clock adds none."""
+
+
 def run_on_own_loop(run: Coroutine[Any, Any, list[BaseException]]) -> list[BaseException]:
     """Its timers also fire while the test freezes time."""
     with asyncio.Runner() as runner:
@@ -117,7 +123,7 @@ def run_on_own_loop(run: Coroutine[Any, Any, list[BaseException]]) -> list[BaseE
 async def run_handlers(functions: Sequence[object], check: bool, timeout_s: float, due_within_s: float) -> list[BaseException]:
     """See `Cluster.run`."""
     failures: list[Decision] = []
-    workers = [_TestWorker(handler, failures, due_within_s) for handler in handlers_of(functions)]
+    workers = [(_TestScheduleWorker if one in rules else _TestWorker)(one, failures, due_within_s) for one in handlers_of(functions)]
     async with inside_lifespans(), working(workers):
         left = await _wait_until_idle(workers, timeout_s)
         if left:

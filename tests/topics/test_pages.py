@@ -90,3 +90,16 @@ def test_mypy_finds_wrong_values_and_handlers(shared_kafka, tmp_path):
     found = python(shared_kafka, tmp_path, "-m", "mypy", "shop.py", "sending.py", "mailing.py", "reading.py", "wrong.py", status=1)
     lines = {(name, int(line)) for name, line in re.findall(r"^(\w+)\.py:(\d+): error", found, re.MULTILINE)}
     assert lines == {("wrong", len(head) + place + 1) for place in range(len(mistakes))}, found
+
+
+def test_the_guide_to_schedules(kafka, tmp_path):
+    save_programs("docs/guides/schedules.md", tmp_path)
+    assert "1 passed" in python(kafka, tmp_path, "-m", "pytest", "-q")
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "reports") as process:
+        wait_for_text(kafka, tmp_path / "log", "polling at")
+        process.terminate()
+        assert process.wait(PATIENCE_S) == 0
+    for command in (ROOT / "docs/guides/schedules.md").read_text().splitlines():
+        if command.startswith(("chronik topic delete", "chronik group delete")):
+            python(kafka, tmp_path, *CHRONIK[1:], *command.split()[1:], "--yes")
+    assert "reports.report" not in python(kafka, tmp_path, *CHRONIK[1:], "group", "list")

@@ -1,0 +1,100 @@
+"""The workers of schedules. A run is an ordinary job, but not each record of the topic is a run."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import datetime
+
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.queues.reports import member_name
+from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.queues.share_holdings import Job
+from chronik._kafka.client.retries import Backoff
+from chronik._kafka.dead_letters import RESENT_FOR
+from chronik._kafka.sharing import Verdict
+from chronik._topics.calling import Call
+from chronik._topics.errors import Reject, Retry
+from chronik._topics.handlers import Handler
+from chronik._topics.schedules.declaring import rules
+from chronik._topics.schedules.states import state_of
+from chronik._topics.schedules.store import PREFIX, create_topic
+from chronik._topics.schedules.ticker import SOON_S, Ticker, mark_of
+from chronik._topics.worker import REQUEST_S, Worker
+
+
+def worker_for(handler: Handler) -> Worker:
+    return TickingWorker(handler) if handler in rules else Worker(handler)
+
+
+class ScheduleWorker(Worker):
+    """Handles the runs of a schedule, but adds none. The test fixture uses it so."""
+
+    def description(self) -> str:
+        handler = self.handler
+        schedule = f"{handler.topic.removeprefix(PREFIX)} at {self.link.name}"
+        return f"{handler.name} runs the schedule {schedule}: {rules[handler].text}, attempts {handler.group.attempts or 'unlimited'}"
+
+    def _create_topic(self, client: Client, name: str) -> None:
+        create_topic(client, name)
+
+    def _decode(self, job: Job) -> datetime:
+        due: datetime = super()._decode(job)
+        return due.astimezone(rules[self.handler].zone)
+
+    async def _attempt(self, consumer: ShareConsumer, call: Call) -> None:
+        is_resent = RESENT_FOR in dict(call.job.record.headers)
+        if is_resent or await self._is_run(call.job):
+            await super()._attempt(consumer, call)
+        else:
+            consumer.settle(call.job, Verdict.ACCEPT)
+
+    async def _is_run(self, job: Job) -> bool:
+        state = state_of(job.record)
+        if state is None:
+            raise Reject("no schedule has written this record; to start a run, use the console")
+        return state.is_run and state.offset == job.record.offset
+
+
+class TickingWorker(ScheduleWorker):
+    """Also adds the runs when they are due."""
+
+    def __init__(self, handler: Handler) -> None:
+        super().__init__(handler)
+        rule = rules[handler]
+        self._ticker = Ticker(handler.topic, rule)
+        self._member = member_name(handler.name[:80] + mark_of(rule.text))
+
+    @property
+    def failure(self) -> Exception | None:
+        return super().failure or self._ticker.crash
+
+    @property
+    def backoffs(self) -> list[Backoff]:
+        return [*super().backoffs, self._ticker.errors]
+
+    @property
+    def is_working(self) -> bool:
+        return super().is_working and self._ticker.look is not None
+
+    def start(self) -> None:
+        super().start()
+        self._ticker.start(self.link.client(REQUEST_S), self._member)
+
+    def stop_taking(self) -> None:
+        self._ticker.stop()
+        super().stop_taking()
+
+    def _member_name(self) -> str:
+        return self._member
+
+    async def _is_run(self, job: Job) -> bool:
+        """A group that was deleted or reset gets the old runs again. All but the newest are known to be finished."""
+        if not await super()._is_run(job):
+            return False
+        while self._ticker.look is None:
+            if self._is_stopping:
+                raise Retry(after=0)
+            await asyncio.sleep(SOON_S)
+        look = self._ticker.look
+        newest = look.state.run if look.state is not None and look.topic_id == job.source.topic_id else None
+        return newest is None or job.record.offset >= newest.offset

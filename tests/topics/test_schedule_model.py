@@ -1,0 +1,117 @@
+"""Seeded steps of tickers with several rules against a plain model. The broker and the worker are real; the test sets time and membership."""
+
+import random
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+import pytest
+
+import chronik
+from chronik._kafka.client.queues.provisioning import ensure_topic
+from chronik._topics.schedules import ticker
+from chronik._topics.schedules.rules import rule_of
+from chronik._topics.schedules.states import with_manual_run
+from chronik._topics.schedules.store import Store, create_topic
+from tests.topics.support import client_of
+
+pytestmark = pytest.mark.slow
+QUEUE = "schedule.report"
+STEPS = 250
+
+
+@dataclass
+class Model:
+    """Lists each tick. `settled_s`: no tick up to it is owed. `waiting`: the time of the unfinished run."""
+
+    now_s: int
+    period_s: int = 0
+    settled_s: int = 0
+    waiting: int | None = None
+    runs: list[int] = field(default_factory=list)
+
+    def owed(self):
+        return [one for one in range(self.settled_s + 1, self.now_s + 1) if one % self.period_s == 0]
+
+    def wish(self, process, processes):
+        """The change that a process should try, as values of attributes."""
+        if process.period_s != self.period_s:
+            if process.has_ruled and any(one.period_s == self.period_s for one in processes):
+                return None
+            is_overdue = self.period_s and self.owed()
+            return {"period_s": process.period_s, "settled_s": self.owed()[0] - 1 if is_overdue else self.now_s}
+        process.has_ruled = True
+        if self.waiting is not None or not self.owed():
+            return None
+        return {"waiting": self.owed()[-1], "settled_s": self.owed()[-1]}
+
+
+class Process:
+    def __init__(self, period_s, number):
+        rule = rule_of(timedelta(seconds=period_s), None)
+        self.period_s = period_s
+        self.has_ruled = False
+        self.ticker = ticker.Ticker(QUEUE, rule)
+        self.member = f"host:{number}:report{ticker.mark_of(rule.text)}:random"
+
+
+class SlowStore(Store):
+    """Has the model's time. Its writes time out, and wait in `sent` until the test lets them arrive."""
+
+    def __init__(self, client, model):
+        super().__init__(client, QUEUE)
+        self.model = model
+        self.sent = []
+
+    def look(self):
+        return super().look()._replace(now_ms=1000 * self.model.now_s)
+
+    def maybe_change(self, look, state):
+        self.sent.append((look, state))
+        raise TimeoutError
+
+    def arrive(self, look, state):
+        return super().maybe_change(look, state)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
+    chance = random.Random(seed)
+    dues = []
+    report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
+    processes = [Process(5, number) for number in range(3)]
+    monkeypatch.setattr(ticker, "describe_members", lambda *_: {"members": [{"member": one.member} for one in processes]})
+    writes = []
+    records = 0
+    stale = 0
+    with client_of(kafka) as client:
+        ensure_topic(client, QUEUE, create_topic)
+        kafka.run(report)
+        model = Model(1_700_000_000)
+        with SlowStore(client, model) as store:
+            for number in range(3, STEPS):
+                (step,) = chance.choices(["time", "look", "arrive", "run", "deploy", "manual"], [5, 8, 9, 2, 1, 0.3])
+                if step == "time":
+                    model.now_s += chance.choice([1, 2, 5, 5, 300])
+                elif step == "deploy":
+                    processes[chance.randrange(3)] = Process(chance.choice([3, 5]), number)
+                elif step == "look":
+                    process = chance.choice(processes)
+                    wish = model.wish(process, processes)
+                    process.ticker._attempt(client, store, process.member)
+                    assert len(store.sent) == (wish is not None), (number, wish, store.sent)
+                    writes += [(store.sent.pop(), wish, records)] if wish else []
+                elif step == "manual" and model.period_s and model.waiting is None:
+                    look = store.look()
+                    writes.append(((look, with_manual_run(look.state, look.end, look.now_s)), {"waiting": model.now_s}, records))
+                elif step == "arrive" and writes:
+                    write, wish, seen = writes.pop(chance.choice([-1, -1, 0]))
+                    assert store.arrive(*write) == (seen == records)
+                    vars(model).update(wish if seen == records else {})
+                    stale += seen != records
+                    records += 1
+                elif step == "run":
+                    kafka.run(report)
+                    model.runs += [] if model.waiting is None else [model.waiting]
+                    model.waiting = None
+                    assert dues == model.runs, number
+    assert len(dues) >= 3 and stale >= 3

@@ -1,0 +1,231 @@
+"""Schedules on a real cluster, with workers in the test's process."""
+
+import asyncio
+import threading
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+from zoneinfo import ZoneInfo
+
+import pytest
+from confluent_kafka import Producer
+
+import chronik
+from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.queues.board import Board
+from chronik._kafka.client.queues.jobs import Selection
+from chronik._topics.schedules import ticker
+from chronik._topics.schedules.rules import rule_of
+from chronik._topics.schedules.states import Run, State, with_manual_run, with_tick
+from chronik._topics.schedules.store import Store, create_topic
+from chronik.testing import Cluster
+from tests.conditions import WAIT_S
+from tests.topics.support import client_of, reasons, settings
+
+SECOND = timedelta(seconds=1)
+HOUR = timedelta(hours=1)
+YEARLY = "0 0 29 2 *"
+QUEUE = "schedule.report"
+
+
+@pytest.fixture(autouse=True)
+def _frequent_looks(monkeypatch):
+    monkeypatch.setattr(ticker, "LOOK_S", 0.5)
+
+
+@pytest.fixture
+def store(kafka):
+    with client_of(kafka) as client, Store(client, QUEUE) as made:
+        yield made
+
+
+def declared(when, dues, **options):
+    def report(due):
+        dues.append(due)
+
+    return chronik.every(when, name="report", **options)(report)
+
+
+async def has_rule(kafka, store, text):
+    await kafka.async_wait_for(lambda: kafka.records(QUEUE) and store.look().state.rule == text, WAIT_S)
+
+
+def test_a_test_moves_from_tick_to_tick(kafka):
+    dues = []
+    report = declared("0 3 * * *", dues, zone="Europe/Berlin")
+    assert kafka.run() == [] and dues == []
+    first = kafka.tick(report)
+    with pytest.raises(AssertionError, match=r"call kafka\.run after each tick"):
+        kafka.tick(report, timeout=0.1)
+    kafka.run(report)
+    second = kafka.tick(report)
+    kafka.run()
+    assert dues == [first, second] and second == first + timedelta(days=1)
+    assert (dues[0].hour, dues[0].tzinfo) == (3, ZoneInfo("Europe/Berlin"))
+    with pytest.raises(chronik.TopicError, match="has 0 schedules"):
+        kafka.tick(print)
+
+
+def test_a_run_has_a_timeout_attempts_and_a_dead_letter(kafka):
+    calls = []
+
+    @chronik.every(HOUR, name="report", attempts=2, timeout=0.1)
+    async def report(due, record):
+        calls.append((due, record.attempt))
+        if len(calls) <= 2:
+            await asyncio.Event().wait()
+
+    first = kafka.tick(report)
+    with pytest.raises(TimeoutError):
+        kafka.run(report)
+    assert "timeout of 0.1 s" in reasons(kafka, QUEUE, 1)[0]
+    second = kafka.tick(report)
+    kafka.run(report)
+    with client_of(kafka) as client:
+        Board(client, QUEUE, Selection()).plan("resend").apply(client)
+    kafka.run(report)
+    assert calls == [(first, 1), (first, 2), (second, 1), (first, 1)]
+    assert kafka.tick(report) == second + HOUR
+
+
+def test_a_copy_of_a_tick_that_arrives_after_its_run_does_nothing(kafka, store):
+    dues = []
+    report = declared(HOUR, dues)
+    kafka.tick(report)
+    kafka.run(report)
+    slow = store.look()
+    due = kafka.tick(report)
+    kafka.run(report)
+    for _ in range(20):
+        assert not store.maybe_change(slow, with_tick(slow.state, slow.end, rule_of(HOUR, None), slow.state.next_s))
+    kafka.produce(QUEUE, '"2027-01-01T00:00:00Z"')
+    (error,) = kafka.run(report, check=False)
+    assert dues == [due - HOUR, due] and "no schedule has written this record" in str(error)
+    assert kafka.tick(report) == due + HOUR
+
+
+async def test_an_outage_of_a_year_leaves_one_run_of_the_newest_tick(kafka, store):
+    dues = []
+    rule = rule_of(timedelta(days=1), None)
+    with client_of(kafka) as client:
+        create_topic(client, QUEUE)
+    look = await kafka.async_wait_for(lambda: kafka.records(QUEUE) == [] and store.look(), WAIT_S)
+    assert store.maybe_change(look, State(0, rule.text, rule.after(look.now_s - 365 * 86_400)))
+    async with chronik.running(declared(timedelta(days=1), dues)):
+        await kafka.async_wait_for(lambda: dues and kafka.lag(QUEUE) == 0, WAIT_S)
+    assert dues[0].timestamp() > look.now_s - 86_400
+    assert all(due.timestamp() > look.now_s for due in dues[1:])  # midnight can come meanwhile
+    assert settings(kafka, "topic", QUEUE)["retention.ms"] == "-1"
+
+
+async def test_a_run_that_hangs_is_reported_and_holds_back_all_others(kafka):
+    dues = []
+    release = threading.Event()
+
+    @chronik.every(SECOND, name="report", timeout=0.1)
+    def report(due):
+        dues.append(due)
+        release.wait(WAIT_S)
+
+    async with chronik.running() as first, chronik.running() as second:
+        try:
+            assert "cannot be stopped" in await kafka.async_wait_for(lambda: first.problem or second.problem, WAIT_S)
+            await kafka.async_wait_for(lambda: datetime.now(UTC) > dues[0] + 3 * SECOND, WAIT_S)
+            assert len(dues) == 1
+        finally:
+            release.set()
+        await kafka.async_wait_for(lambda: len(dues) >= 3, WAIT_S)
+    assert dues[1] >= dues[0] + 3 * SECOND
+    assert all(earlier < later for earlier, later in pairwise(dues))
+
+
+async def test_the_last_start_sets_the_rule_and_no_tick_of_another_is_left(kafka, store, caplog):
+    dues = []
+    old = declared(SECOND, dues)
+    new = declared(YEARLY, dues)
+    async with chronik.running(old):
+        await kafka.async_wait_for(lambda: dues, WAIT_S)
+        async with chronik.running(new):
+            await kafka.async_wait_for(lambda: "follows a process that has started later" in caplog.text, WAIT_S)
+            await kafka.async_wait_for(lambda: kafka.lag(QUEUE) == 0, WAIT_S)
+            state = store.look().state
+            count = len(dues)
+            await asyncio.sleep(2)
+            assert (store.look().state, len(dues), state.rule) == (state, count, f"{YEARLY} in UTC")
+        await kafka.async_wait_for(lambda: len(dues) > count, WAIT_S)
+    assert dues[count].timestamp() > state.ticked_s + 2
+
+
+async def test_a_removed_schedule_leaves_no_job(kafka, store):
+    async with chronik.running(declared(YEARLY, [])):
+        await has_rule(kafka, store, f"{YEARLY} in UTC")
+        await kafka.async_wait_for(lambda: kafka.lag(QUEUE) == 0, WAIT_S)
+    with client_of(kafka) as client:
+        assert Board(client, QUEUE, Selection()).page(10).rows == []
+
+
+async def test_a_deleted_group_repeats_at_most_the_last_run_and_a_deleted_topic_comes_back(kafka, store):
+    dues = []
+    report = declared(YEARLY, dues)
+    for _ in range(3):
+        last = kafka.tick(report)
+        await kafka.async_run(report)
+    with client_of(kafka) as client:
+        groups.delete(client, QUEUE)
+        async with chronik.running(report):
+            await kafka.async_wait_for(lambda: kafka.lag(QUEUE) == 0, WAIT_S)
+            assert dues[3:] in ([], [last])
+            dues.clear()
+            topics.delete(client, [QUEUE])
+            await has_rule(kafka, store, f"{YEARLY} in UTC")
+            look = store.look()
+            assert store.maybe_change(look, with_manual_run(look.state, look.end, look.now_s))
+            await kafka.async_wait_for(lambda: dues, WAIT_S)
+    assert store.look().state.run == Run(look.end, int(dues[0].timestamp()), is_manual=True)
+    assert settings(kafka, "topic", QUEUE)["retention.ms"] == "-1"
+
+
+@pytest.mark.slow
+async def test_an_open_transaction_in_its_topic_is_reported(kafka):
+    dues = []
+    producer = Producer(kafka.confluent_config() | {"transactional.id": "stray"})
+    producer.init_transactions(WAIT_S)
+    async with chronik.running(declared(SECOND, dues)) as running:
+        await kafka.async_wait_for(lambda: dues, WAIT_S)
+        producer.begin_transaction()
+        producer.produce(QUEUE, b"stray")
+        producer.flush(WAIT_S)
+        assert "end the open transaction" in await kafka.async_wait_for(lambda: running.problem, WAIT_S)
+        producer.abort_transaction(WAIT_S)
+        count = len(dues)
+        await kafka.async_wait_for(lambda: len(dues) > count and running.problem is None, WAIT_S)
+    assert dues == sorted(set(dues))
+
+
+@pytest.mark.slow
+async def test_an_outage_of_all_nodes_is_reported_and_leaves_one_late_run():
+    dues = []
+    async with Cluster() as kafka:
+        report = declared(SECOND, dues)
+        async with chronik.running(report) as running:
+            await kafka.async_wait_for(lambda: dues, WAIT_S)
+            kafka.kill(1)
+            killed = datetime.now(UTC)
+            await kafka.async_wait_for(lambda: running.problem, WAIT_S)
+            back = datetime.now(UTC)
+            await asyncio.to_thread(kafka.restart)
+            await kafka.async_wait_for(lambda: dues[-1] > back + SECOND and running.problem is None, WAIT_S)
+    assert not [due for due in dues if killed < due <= back - SECOND]
+
+
+@pytest.mark.slow
+async def test_the_rights_of_the_guide_are_enough_and_a_missing_one_is_reported():
+    dues = []
+    async with Cluster(users={"app": "secret"}, acls=True) as kafka:
+        kafka.allow("app", "read", "create", "alter_configs", topic="schedule.", prefix=True)
+        kafka.allow("app", "read", "alter_configs", group="schedule.", prefix=True)
+        kafka.allow("app", "create", "describe", topic="dlq.schedule.", prefix=True)
+        async with chronik.running(declared(SECOND, dues)) as running:
+            problem = await kafka.async_wait_for(lambda: running.problem, WAIT_S)
+            assert QUEUE in problem and "rights" in problem
+            kafka.allow("app", "write", topic="schedule.", prefix=True)
+            await kafka.async_wait_for(lambda: len(dues) >= 2 and running.problem is None, WAIT_S)
