@@ -24,6 +24,7 @@ import { Mirrors } from "./views/mirrors";
 import { Overview } from "./views/overview";
 import { Raft } from "./views/raft";
 import { Requests } from "./views/requests";
+import { Schedules } from "./views/schedules";
 import { Schemas } from "./views/schemas";
 import { Sql } from "./views/sql";
 import { Subject } from "./views/subject";
@@ -39,6 +40,8 @@ function View() {
       return name ? <Topic key={name} topic={name} tab={part ?? "records"} /> : <Topics />;
     case "groups":
       return name ? <Group key={name} group={name} /> : <Groups />;
+    case "schedules":
+      return <Schedules />;
     case "schemas":
       return name ? <Subject key={name} subject={name} /> : <Schemas />;
     case "sql":

@@ -17,6 +17,7 @@ from chronik._kafka.client.queues.pausing import paused_topics
 from chronik._kafka.security.acls import Resource
 from chronik._kafka.sharing import ALL_TOPICS, Obstacle
 from gateway.console.record_states import state_in
+from gateway.console.routes.schedules import is_stopped_schedule
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
 from gateway.node import ITSELF
 
@@ -75,6 +76,8 @@ def list_groups(visit: Reading, topic: Name | None = None) -> Response:
             row.update(_total(lag["partitions"] or [lag]), open_letters=lag.get("open_letters", 0))
             if row["type"] == "share":
                 row["status"] = queue_status(row["status"], row["lag_ms"], row["open_letters"])
+        if is_stopped_schedule(row):
+            row["status"] = "stopped"
     return answer({"groups": [row for row in rows if "lag" in row or not topic], "silent": silent})
 
 
@@ -85,6 +88,8 @@ def describe(visit: Reading, group: Name) -> Response:
     found["status"] = watched.get("status")
     if watched and found["type"] == "share":
         found["status"] = queue_status(watched["status"], watched["lag_ms"], watched.get("open_letters", 0))
+    if is_stopped_schedule(found):
+        found["status"] = "stopped"
     _add_times(visit, watched, found["partitions"])
     found["lag_ms"] = max((row["lag_ms"] for row in found["partitions"] if row["lag_ms"] is not None), default=None)
     found["queue"] = _queue(visit, found, watched) if found["type"] == "share" else None
