@@ -5,12 +5,16 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
-from chronik._kafka.client.administration import acls, groups, topics, users
+from chronik._kafka.client.administration import acls, groups, share_groups, topics, users
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.producing.producer import Producer
+from chronik._kafka.client.queues.pausing import set_paused
+from chronik._kafka.client.queues.provisioning import ensure_topic
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
+from chronik._topics.schedules.states import State
+from chronik._topics.schedules.store import Store, create_topic
 from cli.certificates import folder
 from tests.integration.console import MARKS, opened
 from tests.processes import ProcessCluster, wait_until
@@ -131,3 +135,38 @@ def test_a_read_only_console_refuses_even_the_admin_token(console, cluster):
     assert status(console, "backups/restore", {"topic": "salaries", "name": "copy", "at_ms": 0}) == 403
     console.open("schemas")
     console.sees("The schema registry is off")
+
+
+def test_a_schedule_needs_the_rights_of_its_guide(console, cluster):
+    queue = "schedule.report"
+    body = {"name": "report"}
+
+    def statuses():
+        return [row["status"] for row in console.page.request.get(f"{console.url}/console/api/schedules").json()["schedules"]]
+
+    def allow(operation, resource):
+        acls.add(client, [Acl(resource, queue, Pattern.LITERAL, "User:ann", "*", operation, Permission.ALLOW)])
+
+    with Client(parse_servers(cluster.bootstrap), 60, access=Access(Login("admin", "secret:admin"))) as client, Store(client, queue) as store:
+        ensure_topic(client, queue, create_topic)
+        assert store.maybe_change(store.look(), State(0, "every 1 d", 1 << 32))
+        share_groups.reset(client, queue, {(queue, 0): 1})
+        console.open("schedules")
+        log_in(console, "ann")
+        console.sees("No schedules")
+        allow(Operation.DESCRIBE, Resource.GROUP)
+        wait_until("the schedule", lambda: statuses() == ["unknown"])
+        allow(Operation.READ, Resource.TOPIC)
+        wait_until("its state", lambda: statuses() == ["stopped"])
+        console.sees("every 1 d")
+        expect(console.row("report").get_by_role("button")).to_have_count(0)
+        assert status(console, "schedule/run", body) == status(console, "schedule/remove", body) == 403
+        allow(Operation.WRITE, Resource.TOPIC)
+        wait_until("the run", lambda: status(console, "schedule/run", body) == 200)
+        set_paused(client, queue, None, paused=True)
+        wait_until("the pause", lambda: statuses() == ["paused"])
+        allow(Operation.DELETE, Resource.GROUP)
+        allow(Operation.DELETE, Resource.TOPIC)
+        acls.add(client, [Acl(Resource.TOPIC, f"dlq.{queue}", Pattern.LITERAL, "User:ann", "*", Operation.DELETE, Permission.ALLOW)])
+        wait_until("the removal", lambda: status(console, "schedule/remove", body) == 200)
+        assert statuses() == []

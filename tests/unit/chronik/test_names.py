@@ -25,7 +25,7 @@ def test_a_star_imports_the_public_names_also_without_the_extra_for_sql():
     code = "import sys; sys.modules['duckdb'] = sys.modules['pyarrow'] = None; names = {}; exec('from chronik import *', names); print(*names)"
     done = subprocess.run([sys.executable, "-c", code], cwd=CHECKOUT, capture_output=True, text=True, check=False)
     of_topics = {"Topic", "Record", "Records", "running", "Running", "Retry", "Reject", "TopicError", "SendError", "InvalidValueError"}
-    of_topics |= {"create_outbox", "lifespan", "around_call"}
+    of_topics |= {"create_outbox", "lifespan", "around_call", "every"}
     of_sql = {"sql", "read_topic", "write_topic", "GapError", "SqlError", "SqlWarning", "WriteError"}
     assert set(done.stdout.split()) == {"__builtins__", "program", "Error", *of_sql, *of_topics}, done.stderr
 
