@@ -100,7 +100,8 @@ def _needed(extra: str, only: str | None) -> dict[str, str]:
 
 
 def _absent(extra: str, only: str | None) -> list[str]:
-    return [module for module in _needed(extra, only) if module not in _HAVE_FALLBACKS and not _is_installed(module)]
+    optional = (*_HAVE_FALLBACKS, *_SCHEDULES) if extra == "server" else _HAVE_FALLBACKS  # only applications compute ticks
+    return [module for module in _needed(extra, only) if module not in optional and not _is_installed(module)]
 
 
 def _is_installed(module: str) -> bool:

@@ -37,4 +37,5 @@ def test_a_missing_library_is_an_import_error_with_its_name(monkeypatch):
 def test_a_mock_and_a_library_with_a_fallback_are_not_missing(monkeypatch):
     monkeypatch.setitem(sys.modules, "psutil", Mock())
     monkeypatch.setitem(sys.modules, "uvloop", None)
+    monkeypatch.setitem(sys.modules, "cronsim", None)
     assert _extras.missing("server", "this") is None
