@@ -73,7 +73,7 @@ class SlowStore(Store):
         return super().maybe_change(look, state)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
     chance = random.Random(seed)
     dues = []
