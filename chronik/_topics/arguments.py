@@ -79,19 +79,21 @@ def _add_outbox(parser: argparse.ArgumentParser) -> None:
     relay = add("relay", None, "run the relay; of several, one works and the others stand by")
     relay.add_argument("outbox", nargs="?", default="", metavar="URL", help=_URL)
     _add_options_of_services(relay)
-    create = add("create", commands.create, "create the tables")
-    sql = add("sql", commands.print_sql, "print the SQL that creates the tables")
+    create = add("create", commands.create, "create the tables, or update those of an earlier release")
+    sql = add("sql", commands.print_sql, "print the SQL that creates or updates the tables")
     sql.add_argument("database", nargs="?", default="postgresql", choices=DIALECTS, help="the kind of database; default: postgresql")
     status = add("status", commands.print_status, "show the waiting rows; exits with 0 (OK), 1 (warning), 2 (critical) or 3 (unknown)")
     status.add_argument("--max-age", type=float, default=60, metavar="SECONDS", help="a row that waits longer is critical; default: 60")
     status.add_argument("--json", action="store_true", help="print one JSON object")
+    status.add_argument("--own-schema", action="store_true", help="ignore the outboxes in other schemas")
     retry = add("retry", commands.retry, "send the rows that are set aside again")
     retry.add_argument("--row", dest="rows", type=int, action="append", metavar="ID", help="only this row; may be repeated")
     discard = add("discard", commands.discard, "delete rows that are set aside, so that the later ones with their keys are sent")
     chosen = discard.add_mutually_exclusive_group(required=True)
     chosen.add_argument("--row", dest="rows", type=int, action="append", metavar="ID", help="this row; may be repeated")
     chosen.add_argument("--all", action="store_true", help="all rows that were refused")
-    for one in (create, status, retry, discard):
+    adopt = add("adopt", commands.adopt, "let the outbox belong to the cluster in CHRONIK_URL, after a move or in a copy of the database")
+    for one in (create, status, retry, discard, adopt):
         one.add_argument("url", nargs="?", metavar="URL", help=_URL)
 
 

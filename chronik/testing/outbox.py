@@ -16,7 +16,7 @@ from chronik._topics.outbox.database import Borrowed, Database, open_database
 from chronik._topics.outbox.lease import Lease
 from chronik._topics.outbox.relay import CLUSTER
 from chronik._topics.outbox.rounds import TopicRelay
-from chronik._topics.outbox.status import read_status
+from chronik._topics.outbox.status import refused_rows
 from chronik._topics.outbox.store import Store
 from chronik._topics.outbox.using import connection_of, is_a
 
@@ -30,7 +30,7 @@ def relay_all(given: object, check: bool, timeout_s: float) -> None:
         lease.maybe_take(by_force=True)
         _drain(Store(database, lease), monotonic() + timeout_s)
         lease.release()
-        refused = read_status(database).refused
+        refused = refused_rows(database)
     if check and refused:
         raise AssertionError(f"row {refused[0].id} of the outbox is set aside: {refused[0].error}")
 

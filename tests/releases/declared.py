@@ -16,7 +16,7 @@ from pathlib import Path
 
 import typer
 
-OUTBOX_ACTIONS = ("relay", "create", "sql", "status", "retry", "discard")
+OUTBOX_ACTIONS = ("relay", "create", "sql", "status", "retry", "discard", "adopt")
 
 
 def flags(name, command):

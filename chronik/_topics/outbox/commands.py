@@ -8,13 +8,21 @@ import json
 import os
 from itertools import chain
 
-from chronik._topics.errors import TopicError
+from chronik._topics.errors import TopicError, translated
+from chronik._topics.link import link_to
 from chronik._topics.outbox import status
-from chronik._topics.outbox.database import open_database
+from chronik._topics.outbox.database import Database, open_database
+from chronik._topics.outbox.home import Home, record_home
+from chronik._topics.outbox.inspection import inspect_for_relay
+from chronik._topics.outbox.lease import end_tenure
+from chronik._topics.outbox.relay import CLUSTER
 from chronik._topics.outbox.tables import DIALECTS, printable
+from chronik._topics.outbox.tenants import other_schemas
 from chronik._topics.outbox.using import Connection, create_missing
 
 VARIABLE = "CHRONIK_OUTBOX_URL"
+STATEMENT_S = 60
+"""Longer than the relay's, because a command may read the whole backlog."""
 _VERDICTS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")
 
 
@@ -25,11 +33,28 @@ def url_of(given: str | None) -> str:
     return url
 
 
+def _opened(arguments: argparse.Namespace, may_create: bool = False) -> Database:
+    return open_database(url_of(arguments.url), may_create, STATEMENT_S)
+
+
 def create(arguments: argparse.Namespace) -> int:
-    with open_database(url_of(arguments.url), may_create=True) as database, database.transaction():
+    with _opened(arguments, may_create=True) as database, database.transaction():
         create_missing(Connection(database.dialect, lambda statement, parameters: database.execute(statement, *chain(*parameters))))
-        others = status.other_schemas(database)
-    print("The outbox's tables exist", *status.schema_notes(others), sep="\n")
+        others = other_schemas(database)
+    print("The outbox's tables exist, and are up to date", *status.schema_notes(others), sep="\n")
+    return 0
+
+
+def adopt(arguments: argparse.Namespace) -> int:
+    link = link_to(CLUSTER)
+    with _opened(arguments) as database:
+        inspect_for_relay(database)
+        with translated(), link.client() as client:
+            home = Home.of(link, client)
+        with database.transaction():
+            end_tenure(database)
+            record_home(database, home)
+    print(f"The outbox now belongs to the cluster {home}")
     return 0
 
 
@@ -40,8 +65,8 @@ def print_sql(arguments: argparse.Namespace) -> int:
 
 def print_status(arguments: argparse.Namespace) -> int:
     try:
-        with open_database(url_of(arguments.url)) as database:
-            found = status.read_status(database)
+        with _opened(arguments) as database:
+            found = status.read_status(database, with_others=not arguments.own_schema)
     except TopicError as error:
         print(json.dumps({"verdict": "UNKNOWN", "reason": str(error)}) if arguments.json else f"UNKNOWN: {error}")
         return status.UNKNOWN
@@ -50,19 +75,19 @@ def print_status(arguments: argparse.Namespace) -> int:
         totals = {"waiting": found.waiting, "oldest_seconds": found.oldest_seconds, "set_aside": found.set_aside}
         print(json.dumps({"verdict": _VERDICTS[code], "reason": reason, **totals, **dataclasses.asdict(found)}))
         return code
-    print(f"{_VERDICTS[code]}: {found.waiting} waiting, {found.set_aside} set aside; {reason}")
+    print(f"{_VERDICTS[code]}: {found.waiting} waiting, {found.set_aside} set aside; {printable(reason)}")
     for line in found.lines():
         print(printable(line))
     return code
 
 
 def retry(arguments: argparse.Namespace) -> int:
-    with open_database(url_of(arguments.url)) as database:
+    with _opened(arguments) as database:
         print(f"Rows that wait again: {status.retry(database, arguments.rows or [])}")
     return 0
 
 
 def discard(arguments: argparse.Namespace) -> int:
-    with open_database(url_of(arguments.url)) as database:
+    with _opened(arguments) as database:
         print(f"Rows that are deleted: {status.discard(database, arguments.rows or [])}")
     return 0

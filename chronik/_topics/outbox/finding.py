@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
@@ -16,25 +17,37 @@ from chronik._kafka.records.batch import HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTE
 _UNCOMMITTED = FetchOptions(wait_ms=2000, partition_bytes=4 << 20, isolation=0)
 
 
+class _Header(NamedTuple):
+    producer: tuple[int, int]
+    base_offset: int
+    next_offset: int
+    records: int
+
+
 def find_batch(client: Client, tp: TopicPartition, floor: int, producer: tuple[int, int]) -> bool | None:
-    """Whether the partition has a batch of this producer id and epoch at `floor` or later. None: retention has deleted where it may have been."""
+    """Whether the partition has a batch of this producer id and epoch at `floor` or later.
+
+    None: records are gone where it may have been. Retention cuts the log's start off, while thinning and compaction leave gaps.
+    """
     first, end = (list_offsets(client, {tp: which})[tp] for which in (EARLIEST, LATEST))
     offset = max(floor, first)
+    has_gap = first > floor
     with Fetcher(client, _UNCOMMITTED) as fetcher:
         while offset < end:
             batches = [one for _, found in fetcher.fetch({tp: offset}) for one in _batches(found.records or b"")]
             if not batches:
                 raise UnreachableError(f"the records of {tp[0]}-{tp[1]} from offset {offset} have not arrived")
-            if any(own == producer for own, _ in batches):
-                return True
-            offset = batches[-1][1]
-    return None if first > floor else False
+            for batch in batches:
+                if batch.producer == producer:
+                    return True
+                has_gap = has_gap or batch.base_offset > offset or batch.records == 0
+                offset = batch.next_offset
+    return None if has_gap else False
 
 
-def _batches(records: Buffer) -> Iterator[tuple[tuple[int, int], int]]:
-    """Yield the producer of each batch, and the offset after it."""
+def _batches(records: Buffer) -> Iterator[_Header]:
     position = 0
     while position + HEADER_BYTES <= len(records):
-        base_offset, length, _, _, _, _, last_delta, _, _, producer_id, epoch, _, _ = HEADER.unpack_from(records, position)
-        yield (producer_id, epoch), base_offset + last_delta + 1
+        base_offset, length, _, _, _, _, last_delta, _, _, producer_id, epoch, _, count = HEADER.unpack_from(records, position)
+        yield _Header((producer_id, epoch), base_offset, base_offset + last_delta + 1, count)
         position += LOG_OVERHEAD_BYTES + length

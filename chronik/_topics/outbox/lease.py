@@ -10,16 +10,29 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from chronik._clock import wall_time
+from chronik._topics.outbox.bookmark import Bookmark
 from chronik._topics.outbox.database import Database
-from chronik._topics.outbox.tables import printable
+from chronik._topics.outbox.tables import Dialect, printable
 
 LEASE_S = 5.0
 RENEWAL_S = 1.0
 TRUSTED_S = 2.0
+RELAY_LOST_S = 2 * LEASE_S
+"""By then, a relay that stands by would have taken over."""
 
 
 class LeaseLostError(Exception):
-    """Another relay has taken over."""
+    """Another relay has taken over, or a command has ended the tenure."""
+
+
+def has_relay_sql(dialect: Dialect) -> str:
+    """A condition on the row of the lease."""
+    return f"abs({dialect.now_s} - renewed) <= {RELAY_LOST_S}"
+
+
+def end_tenure(database: Database) -> None:
+    """Call it first in the transaction of a command. It waits for the relay's own, and makes it begin anew, without what it remembers."""
+    database.execute("update chronik_outbox_relay set token = ?, is_offered = true", secrets.token_hex(8))
 
 
 class Lease:
@@ -29,6 +42,7 @@ class Lease:
         self._database = database
         self._owner = owner
         self._token = secrets.token_hex(8)
+        self._row = Bookmark(database, "chronik_outbox_relay", "token", self._token)
         self._now_s = database.dialect.now_s
         self._confirmed_s = 0.0
         """On the wall clock, which also counts the time in which the machine was suspended."""
@@ -56,7 +70,8 @@ class Lease:
     def transaction(self) -> Iterator[None]:
         """It locks the lease, so no other relay or command changes the outbox meanwhile."""
         with self._database.transaction():
-            self._update()
+            if self._row.select("id", locks=True) is None:
+                raise LeaseLostError
             yield
 
     def release(self) -> None:
@@ -64,7 +79,6 @@ class Lease:
 
     def _update(self, changes: str = "", *values: object) -> None:
         asked_s = wall_time()
-        statement = f"update chronik_outbox_relay set renewed = {self._now_s}{changes} where token = ? returning id"
-        if not self._database.execute(statement, *values, self._token):
+        if not self._row.update(f"renewed = {self._now_s}{changes}", *values):
             raise LeaseLostError
         self._confirmed_s = asked_s

@@ -32,6 +32,10 @@ class _Gauges(Collector):
         yield GaugeMetricFamily("chronik_outbox_waiting_rows", "Committed rows that are not in their topics yet.", status.waiting)
         yield GaugeMetricFamily("chronik_outbox_oldest_row_age_seconds", "Time since the oldest waiting row was inserted.", status.oldest_seconds)
         yield GaugeMetricFamily("chronik_outbox_set_aside_rows", "Rows that were refused, and those that they hold back.", status.set_aside)
+        unserved = sum(one.waiting or 0 for one in status.other_outboxes if one.is_unserved)
+        yield GaugeMetricFamily("chronik_outbox_unserved_rows", "Rows that wait in other schemas, whose outboxes have no relay.", unserved)
+        is_impeded = status.problem is not None or status.doubt is not None
+        yield GaugeMetricFamily("chronik_outbox_relay_problem", "1 if the relay cannot send some rows, or may not see all.", is_impeded)
 
 
 def serve_metrics(url: str, host: str, port: int) -> None:

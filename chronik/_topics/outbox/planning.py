@@ -19,8 +19,9 @@ FLOORS_S = 60.0
 class Planner:
     """Plans for one topic with one id. It never continues the producer id of a stored plan: a restored database would repeat epochs."""
 
-    def __init__(self, topic_id: bytes) -> None:
+    def __init__(self, topic_id: bytes, cluster_id: str | None) -> None:
         self.topic_id = topic_id
+        self._cluster_id = cluster_id
         self._epochs = Epochs(is_idempotent=True)
         self._turn = 0
         self._floors: dict[int, int] = {}
@@ -36,7 +37,8 @@ class Planner:
             ids.setdefault(partition, []).append(row_id)
         self._read_floors(client, topic.name, set(ids))
         identity = self._next_identity(client)
-        return Plan(self.topic_id, identity.producer_id, identity.epoch, [Batch(number, self._floors[number], own) for number, own in ids.items()])
+        batches = [Batch(number, self._floors[number], own) for number, own in ids.items()]
+        return Plan(self.topic_id, identity.producer_id, identity.epoch, batches, self._cluster_id)
 
     def _read_floors(self, client: Client, topic: str, partitions: set[int]) -> None:
         if monotonic() - self._floors_s > FLOORS_S:

@@ -19,9 +19,11 @@ from chronik._kafka.errors import ErrorCode
 from chronik._topics.errors import TopicError, explained
 from chronik._topics.link import Destination, Link, link_to
 from chronik._topics.outbox.database import Database, DatabaseError, open_database
+from chronik._topics.outbox.home import Home, HomeGuard, WrongClusterError, check_home
+from chronik._topics.outbox.inspection import OUTDATED, check_rights, inspect_for_relay, is_outdated
 from chronik._topics.outbox.lease import RENEWAL_S, Lease, LeaseLostError
 from chronik._topics.outbox.rounds import TopicRelay
-from chronik._topics.outbox.store import Store
+from chronik._topics.outbox.store import Store, UnchangedRowError
 
 log = logging.getLogger("chronik")
 
@@ -31,6 +33,7 @@ POLL_S_MIN = 0.005
 POLL_S_MAX = 0.05
 STANDBY_S = 0.5
 OFFER_S = 15.0
+INSPECTION_S = 5.0
 
 
 class Relay:
@@ -48,11 +51,12 @@ class Relay:
 
     def run(self) -> None:
         """Waits through outages. Raises TopicError if the database or the cluster refuses it at the start."""
-        self._check_login()
+        home = self._reach_cluster()
         backoff = Backoff()
         while not self._stopping.is_set():
             try:
                 with open_database(self._url) as database:
+                    self._inspect(database, home)
                     self._serve(database)
             except DatabaseError as error:
                 if error.is_final and not self._has_begun:
@@ -66,29 +70,40 @@ class Relay:
         """The rounds that have begun are finished."""
         self._stopping.set()
 
-    def _check_login(self) -> None:
-        """A relay that stands by would not notice a wrong password until it is needed."""
+    def _reach_cluster(self) -> Home | None:
+        """A relay that stands by would not notice a wrong password or cluster until it is needed. None: the cluster is away."""
         try:
             with self._link.client() as client:
                 client.metadata([])
+                return Home.of(self._link, client)
         except ClientError as error:
             if not is_retriable(error):
                 raise TopicError(explained(error)) from None
             log.warning("Outbox: %s. The relay keeps trying", explained(error))
+            return None
+
+    def _inspect(self, database: Database, home: Home | None) -> None:
+        """It runs before the first write, which would already harm a logical replica."""
+        check_rights(database)
+        inspect_for_relay(database)
+        if self._has_begun:
+            return
+        if home is not None:
+            check_home(database, home)
+        if is_outdated(database):
+            log.warning("Outbox: %s", OUTDATED)
 
     def _serve(self, database: Database) -> None:
         while not self._stopping.is_set():
             lease = Lease(database, self._name)
-            store = Store(database, lease)
-            store.check_rights()
             if not self._wait_for(lease):
                 return
             log.info("Outbox: relaying to %s", self._link.name)
             try:
-                _LeaseTerm(store, self._link).run(self._stopping)
+                _LeaseTerm(database, lease, self._link).run(self._stopping)
                 lease.release()
             except LeaseLostError:
-                log.warning("Outbox: another relay has taken over")
+                log.warning("Outbox: another relay has taken over, or a command has changed the outbox")
             except DatabaseError as error:
                 with suppress(DatabaseError, LeaseLostError):
                     lease.renew(str(error), is_offered=True)
@@ -107,14 +122,18 @@ class Relay:
 class _LeaseTerm:
     """The work of a relay for as long as it has the lease. The rounds run on other threads, so that the lease is renewed meanwhile."""
 
-    def __init__(self, store: Store, link: Link) -> None:
-        self._store = store
+    def __init__(self, database: Database, lease: Lease, link: Link) -> None:
+        self._database = database
+        self._store = Store(database, lease)
+        self._home = HomeGuard(database, lease, link)
         self._link = link
         self._clients = deque(link.client() for _ in range(THREADS))
         self._topics: dict[str, TopicRelay] = {}
         self._running: dict[str, Future[int]] = {}
         self._backoffs: dict[str, Backoff] = {}  # of the topics whose last round has failed
         self._renewed_s = -inf
+        self._inspected_s = -inf
+        self._doubt: str | None = None  # of the last inspection
         self._stored_s = monotonic()
 
     def run(self, stopping: threading.Event) -> None:
@@ -130,6 +149,7 @@ class _LeaseTerm:
     def _turn(self, threads: ThreadPoolExecutor, stopping: threading.Event) -> None:
         for topic in [name for name, running in self._running.items() if running.done()]:
             self._conclude(topic, self._running.pop(topic))
+        self._maybe_inspect(monotonic())
         began_s = monotonic()
         waiting = self._store.waiting_topics()
         now_s = monotonic()
@@ -145,8 +165,18 @@ class _LeaseTerm:
         else:
             stopping.wait(pause_s)
 
+    def _maybe_inspect(self, now_s: float) -> None:
+        """A policy can be added at any time."""
+        if now_s - self._inspected_s < INSPECTION_S:
+            return
+        self._inspected_s = now_s
+        doubt = inspect_for_relay(self._database)
+        if doubt is not None and doubt != self._doubt:
+            log.warning("Outbox: %s", doubt)
+        self._doubt = doubt
+
     def _pause_s(self, now_s: float, query_s: float) -> float:
-        """Short while rows arrive. Deleted rows slow the query down until a vacuum, and then it must not keep the database busy."""
+        """Short while rows arrive. A slow query must not keep the database busy."""
         pause_s = min(max((now_s - self._stored_s) / 50, POLL_S_MIN), POLL_S_MAX)
         return min(max(pause_s, 4 * query_s), RENEWAL_S)
 
@@ -158,6 +188,7 @@ class _LeaseTerm:
     def _run_round(self, relay: TopicRelay) -> int:
         client = self._clients.pop()
         try:
+            self._home.check(client)
             return relay.run_round(client)
         finally:
             self._clients.append(client)
@@ -166,7 +197,7 @@ class _LeaseTerm:
         try:
             if finished.result():
                 self._stored_s = monotonic()
-        except (ClientError, OSError) as error:
+        except (ClientError, OSError, UnchangedRowError, WrongClusterError) as error:
             self._back_off(topic, error)
             return
         ended = self._backoffs.pop(topic, None)
@@ -187,7 +218,7 @@ class _LeaseTerm:
         reported = [one.error for one in self._backoffs.values() if one.has_warned and one.error is not None]
         lasting = [one.lasting(now_s, OFFER_S) for one in self._backoffs.values()]
         is_cut_off = any(error is not None and _may_be_own(error) for error in lasting)
-        self._store.lease.renew(explained(reported[0]) if reported else None, is_cut_off)
+        self._store.lease.renew(explained(reported[0]) if reported else self._doubt, is_cut_off)
 
 
 def _may_be_own(error: Exception) -> bool:

@@ -111,7 +111,7 @@ class TopicRelay:
 
     def _begin(self, client: Client, topic: TopicMetadata, rows: Sequence[Row]) -> _Round | None:
         if self._planner is None or self._planner.topic_id != topic.topic_id:
-            self._planner = Planner(topic.topic_id)
+            self._planner = Planner(topic.topic_id, client.cluster_id)
             self._converter = Converter(self._topic, self._schemas)
         records, refused, held = self._convert(rows)
         plan = self._planner.plan(client, topic, records) if records else None
@@ -153,7 +153,7 @@ class TopicRelay:
             is_gone = is_replaced and batch.partition >= len(topic.partitions)
             if not batch.ids or is_gone:
                 continue
-            if (is_replaced or abs(page.age_s) > REMEMBERED_S) and self._is_in_log(client, plan, batch):
+            if (is_replaced or abs(page.age_s) > REMEMBERED_S) and self._is_in_log(client, plan, batch, is_replaced):
                 work.stored += batch.ids
             elif not is_replaced:
                 work.unfinished[batch.partition] = batch
@@ -204,9 +204,9 @@ class TopicRelay:
             work.is_narrowed = True
         del work.unfinished[batch.partition]
 
-    def _is_in_log(self, client: Client, plan: Plan, batch: Batch) -> bool:
+    def _is_in_log(self, client: Client, plan: Plan, batch: Batch, is_replaced: bool = False) -> bool:
         """If that cannot be found out, a copy is better than a loss."""
-        reason = "the topic's retention has deleted the place"
+        reason = "the topic's retention or compaction has deleted the place"
         try:
             found = find_batch(client, (self._topic, batch.partition), batch.floor, (plan.producer_id, plan.epoch))
         except RefusedError as error:
@@ -214,6 +214,9 @@ class TopicRelay:
                 raise
             found = None
             reason = "the relay lacks the right READ"
+        if found and is_replaced and plan.cluster_id != client.cluster_id:
+            found = None
+            reason = "the cluster may have been replaced, and have given the relay's producer id to another client"
         if found is None:
             text = "Outbox: %d rows from id %d may be stored twice in topic %s. They cannot be looked for there, because %s"
             log.warning(text, len(batch.ids), batch.ids[0], self._topic, reason)

@@ -64,4 +64,4 @@ def _has_written(connection: Any) -> bool:
     """False if that cannot be known."""
     if connection.dialect.name == "postgresql":
         return connection.exec_driver_sql("select txid_current_if_assigned()").scalar() is not None
-    return connection.dialect.name == "sqlite" and connection.connection.driver_connection.in_transaction
+    return connection.dialect.name == "sqlite" and bool(connection.connection.driver_connection.in_transaction)

@@ -5,15 +5,16 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from urllib.parse import quote
 
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox.database import Database
-from chronik._topics.outbox.lease import LEASE_S
+from chronik._topics.outbox.inspection import OUTDATED, inspect_for_relay, inspect_for_status, is_outdated
+from chronik._topics.outbox.lease import end_tenure, has_relay_sql
 from chronik._topics.outbox.store import HELD
+from chronik._topics.outbox.tenants import OtherOutbox, other_outboxes, other_schemas
 
 SHOWN_MAX = 20
-RELAY_LOST_S = 2 * LEASE_S
-"""By then, a relay that stands by would have taken over."""
 OK, WARNING, CRITICAL, UNKNOWN = range(4)
 """The exit codes of Nagios's plugins."""
 
@@ -37,13 +38,19 @@ class RefusedRow:
 
 @dataclass
 class Status:
-    """`relay`: the one at work, if there is any. `problem`: why it cannot send. `refused`: the first rows that are set aside."""
+    """`relay`: the one at work, if there is any. `problem`: why it cannot send. `refused`: the first rows that are set aside.
+
+    `doubt`: why the reader may not have seen all rows. `other_outboxes`: those of `other_schemas` that may have rows.
+    """
 
     relay: str | None
     problem: str | None
     topics: list[TopicStatus]
     refused: list[RefusedRow]
     other_schemas: list[str]
+    other_outboxes: list[OtherOutbox]
+    doubt: str | None
+    is_outdated: bool
 
     @property
     def waiting(self) -> int:
@@ -63,10 +70,20 @@ class Status:
             return CRITICAL, "no relay is running; start `chronik outbox URL`"
         if self.oldest_seconds > age_s_max:
             return CRITICAL, f"rows have waited for more than {age_s_max:g} s"
+        for other in self.other_outboxes:
+            if other.is_unserved:
+                return CRITICAL, f"{other.waiting} rows wait in schema {other.schema}, which has no relay; start one for it"
+            if other.oldest_seconds > age_s_max:
+                return CRITICAL, f"rows in schema {other.schema} have waited for more than {age_s_max:g} s"
+        if self.doubt is not None:
+            return WARNING, self.doubt
         if self.problem is not None:
             return WARNING, "the relay cannot send some rows"
         if self.set_aside:
             return WARNING, "rows are set aside; mend the cause and run `chronik outbox retry`, or `chronik outbox discard`"
+        for other in self.other_outboxes:
+            if other.waiting is None:
+                return WARNING, f"the outbox in schema {other.schema} cannot be read; grant select on its tables, or pass --own-schema"
         return OK, "a relay is running"
 
     def lines(self) -> Iterator[str]:
@@ -80,27 +97,33 @@ class Status:
         for row in self.refused:
             yield f"row {row.id} of topic {row.topic}: {row.error}"
         yield from schema_notes(self.other_schemas)
-
-
-def other_schemas(database: Database) -> list[str]:
-    return [name for (name,) in database.execute(database.dialect.other_schemas)]
+        if self.is_outdated:
+            yield f"note: {OUTDATED}"
 
 
 def schema_notes(schemas: Sequence[str]) -> list[str]:
-    return [f"note: schema {one} has another outbox; to use that one, end the URL with ?options=-csearch_path%3D{one}" for one in schemas]
+    options = {one: quote(one.replace("\\", "\\\\").replace(" ", "\\ "), safe="") for one in schemas}
+    return [f"note: schema {one} has another outbox; to use that one, end the URL with ?options=-csearch_path%3D{options[one]}" for one in schemas]
 
 
-def read_status(database: Database) -> Status:
+def read_status(database: Database, with_others: bool = True) -> Status:
+    """`with_others`: also read the outboxes in other schemas."""
     now_s = database.dialect.now_s
-    relays = database.execute(f"select owner, problem from chronik_outbox_relay where abs({now_s} - renewed) <= {RELAY_LOST_S}")
+    relays = database.execute(f"select owner, problem from chronik_outbox_relay where {has_relay_sql(database.dialect)}")
+    doubt = inspect_for_status(database)
     counts = database.execute(
         f"""select topic, count(*) filter (where error is null), {now_s} - min({database.dialect.created_s}) filter (where error is null),
         count(error) from chronik_outbox group by topic order by topic"""
     )
     topics = [TopicStatus(topic, waiting, max(age_s or 0.0, 0.0), aside) for topic, waiting, age_s, aside in counts]
-    refused = database.execute(f"select id, topic, error from chronik_outbox where error <> ? order by id limit {SHOWN_MAX}", HELD)
     owner, problem = relays[0] if relays else (None, None)
-    return Status(owner, problem, topics, [RefusedRow(*row) for row in refused], other_schemas(database))
+    others = list(other_outboxes(database)) if with_others else []
+    return Status(owner, problem, topics, refused_rows(database), other_schemas(database), others, doubt, is_outdated(database))
+
+
+def refused_rows(database: Database) -> list[RefusedRow]:
+    found = database.execute(f"select id, topic, error from chronik_outbox where error <> ? order by id limit {SHOWN_MAX}", HELD)
+    return [RefusedRow(*row) for row in found]
 
 
 def retry(database: Database, ids: Sequence[int]) -> int:
@@ -117,8 +140,9 @@ def _release(database: Database, change: str, ids: Sequence[int]) -> int:
     """All rows that are held back wait again, too. The relay holds back those whose cause remains."""
     chosen = f"where error is not null and {database.dialect.ids}" if ids else "where error <> ?"
     parameters = [json.dumps(ids) if ids else HELD]
+    inspect_for_relay(database)
     with database.transaction():
-        database.execute("update chronik_outbox_relay set id = id")  # the lock of `Lease.transaction`
+        end_tenure(database)
         ((count,),) = database.execute(f"select count(*) from chronik_outbox {chosen}", *parameters)
         if count < len(set(ids)):
             raise TopicError(f"only {count} of these {len(set(ids))} rows are set aside, so nothing was changed; see `chronik outbox status`")

@@ -22,7 +22,7 @@ class Update(NamedTuple):
 class Dialect(NamedTuple):
     """`now_s`, `created_s`: Unix times. `ids`: a condition on `id`, whose parameter is a JSON array.
 
-    Two are queries. `exists` has a row if its parameter names a table or index. `other_schemas` lists those with an outbox that is not in use.
+    `exists`: a query that has a row if its parameter names a table or index. `address`: the physical place of a row, and `is_at` a condition on it.
     """
 
     name: str
@@ -34,7 +34,9 @@ class Dialect(NamedTuple):
     created_s: str
     ids: str
     exists: str
-    other_schemas: str
+    address: str
+    is_at: str
+    for_update: str
     updates: tuple[Update, ...] = ()
 
     def statements(self) -> list[str]:
@@ -92,7 +94,9 @@ POSTGRESQL = Dialect(
     created_s="date_part('epoch', created)",
     ids="id = any(translate(?, '[]', '{}')::bigint[])",
     exists="select 1 where to_regclass(?) is not null",
-    other_schemas="select relnamespace::regnamespace::text from pg_class where relname = 'chronik_outbox' and not pg_table_is_visible(oid)",
+    address="ctid::text",
+    is_at="ctid = ?::text::tid",
+    for_update="for update",
     updates=tuple(map(_never_truncated, TABLES)),
 )
 _SQLITE_NOW_S = "((julianday('now') - 2440587.5) * 86400)"
@@ -106,7 +110,9 @@ SQLITE = Dialect(
     created_s="cast(created as real)",
     ids="id in (select value from json_each(?))",
     exists="select 1 from sqlite_master where name = ?",
-    other_schemas="select 1 where false",
+    address="rowid",
+    is_at="rowid = ?",
+    for_update="",
 )
 DIALECTS = {one.name: one for one in (POSTGRESQL, SQLITE)}
 

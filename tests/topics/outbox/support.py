@@ -1,5 +1,6 @@
 """What the tests of the outbox share."""
 
+import json
 import sqlite3
 import subprocess
 from contextlib import closing, contextmanager
@@ -36,6 +37,9 @@ class Shop:
 
     def count(self, where="true"):
         return self.execute(f"select count(*) from chronik_outbox where {where}")[0][0]
+
+    def unfinished_plans(self):
+        return [topic for topic, plan in self.execute("select topic, plan from chronik_outbox_plan") if json.loads(plan).get("batches")]
 
     def command(self, *words, status=0):
         return outbox(*words, self.url, status=status)

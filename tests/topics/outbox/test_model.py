@@ -62,7 +62,7 @@ class Scene:
             for relay in self.relays:
                 if any(f":{relay.pid}:" in owner for (owner,) in owners):
                     relay.send_signal(signal.SIGSTOP)
-                    if self.shop.execute("select topic from chronik_outbox_plan"):
+                    if self.shop.unfinished_plans():
                         return relay
                     relay.send_signal(signal.SIGCONT)
             return None

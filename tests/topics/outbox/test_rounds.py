@@ -72,7 +72,7 @@ def test_a_successor_finishes_the_round(kafka, any_shop, stepper, step):
     stepper(any_shop).die("end_round")
     kafka.relay(any_shop.url)
     assert sorted(values(texts)) == [*LETTERS, "later"]
-    assert any_shop.count() == 0 and any_shop.execute("select * from chronik_outbox_plan") == []
+    assert any_shop.count() == 0 and any_shop.unfinished_plans() == []
 
 
 def test_a_lost_answer_stores_no_copy(kafka, shop, stepper):
@@ -160,7 +160,8 @@ def test_a_restored_database_loses_no_new_row(kafka, shop, stepper):
     relay.round()
     shop.send(texts, ["second"], key="a")
     relay.round()
-    shop.execute("insert into chronik_outbox overriding system value table saved_rows; insert into chronik_outbox_plan table saved_plan")
+    shop.execute("insert into chronik_outbox overriding system value table saved_rows")
+    shop.execute("delete from chronik_outbox_plan; insert into chronik_outbox_plan table saved_plan")
     shop.send(texts, ["third"], key="a")
     kafka.relay(shop.url)
     assert values(texts) == ["first", "second", "third"]
