@@ -178,6 +178,7 @@ def test_a_command_names_its_extra_in_one_line(light, line, extra, code):
         ("chronik.sql('select 1')", "sql"),
         ("chronik.read_topic('orders')", "sql"),
         ("chronik.write_topic('orders', [])", "sql"),
+        ("import datetime; chronik.every(datetime.timedelta(hours=1)); chronik.every('0 3 * * *')", "schedules"),
         ("import chronik.testing; chronik.testing.Cluster().start()", "server"),
         ("from chronik._kafka.security.key_stores import read_store; read_store('shop.py', '', True)", "server"),
     ],
