@@ -3,29 +3,37 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar, cast
 
 from chronik._topics.errors import TopicError
+from chronik._topics.outbox import autocommit
 from chronik._topics.outbox.tables import CREATE_ADVICE, DIALECTS, INSERT, POSTGRESQL, SQLITE, Dialect, NewRow, styled
 
+Result = TypeVar("Result")
 Parameters = Sequence[Sequence[object]]
 """Those of each execution of a statement. Empty: it runs once, and has none."""
 Rows = list[Sequence[Any]]
+Query = Callable[[Dialect], str]
 
 _SUPPORTED = "Django's connection, a session or connection of SQLAlchemy, or a connection of psycopg, psycopg2, asyncpg, sqlite3 or aiosqlite"
 _ASYNC_SESSIONS = ("sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection")
 _ASYNC_SCOPED = ("sqlalchemy.ext.asyncio", "async_scoped_session")
 _ASYNC_DRIVERS = (("psycopg", "AsyncConnection"), ("asyncpg", "Connection"), ("aiosqlite", "Connection"))
+_NO_TRANSACTION = (
+    "is_new needs an open transaction, but this connection commits each statement by itself, so a crash could skip the value's effects; "
+    "call it inside transaction.atomic(), or inside your driver's transaction"
+)
 
 
 class Connection(NamedTuple):
-    """A blocking connection. The parameters of a statement are question marks."""
+    """A blocking connection. The parameters of a statement are question marks. `is_autocommit`: whether the next one would commit by itself."""
 
     dialect: Dialect
     execute: Callable[[str, Parameters], Rows]
+    is_autocommit: Callable[[], bool] = lambda: False
 
 
 def create_outbox(connection: Any) -> None:
@@ -57,18 +65,38 @@ def insert(using: object, rows: Sequence[NewRow]) -> None:
         found.execute(INSERT, rows)
 
 
-async def ainsert(using: Any, rows: Sequence[NewRow]) -> None:
+async def ainsert(using: object, rows: Sequence[NewRow]) -> None:
+    await _run_async(using, insert, _insert_with_driver, rows)
+
+
+def query_in_transaction(using: object, query: Query, parameters: Sequence[object]) -> Rows:
+    """Run a statement that must not commit by itself, and return its rows."""
+    found = transaction_of(using)
+    _refuse_autocommit(found.is_autocommit())
+    with _advised():
+        return found.execute(query(found.dialect), [parameters])
+
+
+async def aquery_in_transaction(using: object, query: Query, parameters: Sequence[object]) -> Rows:
+    return await _run_async(using, query_in_transaction, _query_with_driver, query, parameters)
+
+
+async def _run_async(using: Any, blocking: Callable[..., Result], with_driver: Callable[..., Awaitable[Result]], *arguments: object) -> Result:
+    """Both functions do the same, and take a connection and the arguments. SQLAlchemy and Django can run the blocking one."""
     if is_a(using, *_ASYNC_SCOPED):
         using = using()
     if is_a(using, *_ASYNC_SESSIONS):
-        await using.run_sync(insert, rows)
-    elif _is_django(using):
+        return cast("Result", await using.run_sync(blocking, *arguments))
+    if _is_django(using):
         from asgiref.sync import sync_to_async
 
-        await sync_to_async(insert)(using, rows)  # on the thread of Django's other queries
-    else:
-        with _advised():
-            await _insert_with_driver(using, rows)
+        return await sync_to_async(blocking)(using, *arguments)  # on the thread of Django's other queries
+    if not any(is_a(using, *kind) for kind in _ASYNC_DRIVERS):
+        raise TypeError(
+            f"asend needs an asynchronous connection, as does ais_new, but using= is a {_class_of(using)}; call send or is_new, or pass {_SUPPORTED}"
+        )
+    with _advised():
+        return await with_driver(using, *arguments)
 
 
 async def _insert_with_driver(using: Any, rows: Sequence[NewRow]) -> None:
@@ -77,10 +105,24 @@ async def _insert_with_driver(using: Any, rows: Sequence[NewRow]) -> None:
             await cursor.executemany(styled(INSERT, "format"), rows)
     elif is_a(using, "asyncpg", "Connection"):
         await using.executemany(styled(INSERT, "numeric_dollar"), rows)
-    elif is_a(using, "aiosqlite", "Connection"):
-        await using.executemany(INSERT, rows)
     else:
-        raise TypeError(f"asend needs an asynchronous connection, but using= is a {_class_of(using)}; call send, or pass {_SUPPORTED}")
+        await using.executemany(INSERT, rows)
+
+
+async def _query_with_driver(using: Any, query: Query, parameters: Sequence[object]) -> Rows:
+    if is_a(using, "asyncpg", "Connection"):
+        _refuse_autocommit(not using.is_in_transaction())
+        return list(await using.fetch(styled(query(POSTGRESQL), "numeric_dollar"), *parameters))
+    _refuse_autocommit(autocommit.of_driver(using))
+    statement = query(SQLITE) if is_a(using, "aiosqlite", "Connection") else styled(query(POSTGRESQL), "format")
+    async with using.cursor() as cursor:
+        await cursor.execute(statement, parameters)
+        return _as_sequences(await cursor.fetchall())
+
+
+def _refuse_autocommit(is_autocommit: bool) -> None:
+    if is_autocommit:
+        raise TopicError(_NO_TRANSACTION)
 
 
 def transaction_of(using: Any) -> Connection:
@@ -95,7 +137,7 @@ def connection_of(using: Any) -> Connection:
     """Raises TypeError for anything but a blocking connection to a supported database."""
     if _is_django(using):
         using = _of_django(using)
-        return Connection(_dialect(using.vendor), partial(_execute_on_cursor, using, "format"))
+        return Connection(_dialect(using.vendor), partial(_execute_on_cursor, using, "format"), using.get_autocommit)
     if is_a(using, "sqlalchemy.orm", "scoped_session"):
         using = using()
     if is_a(using, "sqlalchemy.orm", "Session"):
@@ -103,13 +145,13 @@ def connection_of(using: Any) -> Connection:
 
         using = connection_of_session(using)
     if is_a(using, "sqlalchemy", "Connection"):
-        return Connection(_dialect(using.dialect.name), partial(_execute_with_sqlalchemy, using))
+        return Connection(_dialect(using.dialect.name), partial(_execute_with_sqlalchemy, using), partial(autocommit.of_sqlalchemy, using))
     if is_a(using, "psycopg", "Connection") or is_a(using, "psycopg2.extensions", "connection"):
-        return Connection(POSTGRESQL, partial(_execute_on_cursor, using, "format"))
+        return Connection(POSTGRESQL, partial(_execute_on_cursor, using, "format"), partial(autocommit.of_driver, using))
     if is_a(using, "sqlite3", "Connection"):
-        return Connection(SQLITE, partial(_execute_on_cursor, using, "qmark"))
+        return Connection(SQLITE, partial(_execute_on_cursor, using, "qmark"), partial(autocommit.of_driver, using))
     if any(is_a(using, *kind) for kind in (_ASYNC_SESSIONS, _ASYNC_SCOPED, *_ASYNC_DRIVERS)):
-        raise TypeError(f"a {_class_of(using)} is asynchronous; call asend, or pass a blocking connection")
+        raise TypeError(f"a {_class_of(using)} is asynchronous; call asend or ais_new, or pass a blocking connection")
     raise TypeError(f"the outbox needs the connection of your transaction, not a {_class_of(using)}; pass {_SUPPORTED}")
 
 
@@ -151,7 +193,11 @@ def _execute_on_cursor(connection: Any, style: str, statement: str, parameters: 
             cursor.executemany(styled(statement, style), parameters)
         else:
             cursor.execute(styled(statement, style), *parameters)
-        rows = cursor.fetchall() if cursor.description else []
+        return _as_sequences(cursor.fetchall() if cursor.description else [])
+
+
+def _as_sequences(rows: Iterable[Any]) -> Rows:
+    """The application may have asked its driver for dicts."""
     return [list(row.values()) if isinstance(row, dict) else row for row in rows]
 
 

@@ -1,0 +1,22 @@
+"""Finds out whether a connection would commit a statement by itself. It asks only the driver, and not the database."""
+
+from __future__ import annotations
+
+from typing import Any
+
+_IDLE = 0
+"""libpq's status of a connection without a transaction."""
+
+
+def of_driver(connection: Any) -> bool:
+    """For the connections of sqlite3, psycopg, their asynchronous forms, and SQLAlchemy's adapters."""
+    is_autocommit = getattr(connection, "autocommit", False) is True
+    if hasattr(connection, "in_transaction"):
+        return (is_autocommit or connection.isolation_level is None) and not connection.in_transaction
+    status = getattr(getattr(connection, "info", None), "transaction_status", _IDLE)
+    return is_autocommit and status == _IDLE
+
+
+def of_sqlalchemy(connection: Any) -> bool:
+    pooled = connection.connection
+    return of_driver(pooled.driver_connection if connection.dialect.name == "sqlite" else pooled.dbapi_connection)
