@@ -228,9 +228,9 @@ class GroupSummary(BaseModel):
 class Jobs(BaseModel):
     """Records of a share group. `dying` ones wait for the dead-letter topic.
 
-    `dead`, `lost` and `unreadable_times` count since the group began or was reset. `behind_key` ones wait for an earlier record of their key;
+    `dead`, `lost` and `unreadable_times` count since the group began or was reset. `behind_key` ones wait until their key has room;
     `hot_key_records` of them have the same key as the one at `hot_key_offset`, which is -1 if none waits.
-    `retrying` ones are also delayed or due. `done`, `failed` (attempts) and `cancelled` count as `dead` does.
+    `retrying` ones are also delayed or due. `done`, `failed` (attempts), `cancelled` and `replaced` (by a newer value) count as `dead` does.
     """
 
     due: int
@@ -247,6 +247,7 @@ class Jobs(BaseModel):
     done: int = 0
     failed: int = 0
     cancelled: int = 0
+    replaced: int = 0
 
 
 class PartitionLag(BaseModel):

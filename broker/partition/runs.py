@@ -241,13 +241,13 @@ class RunTable:
     def parked_runs(self) -> Iterator[Run]:
         return (page.run(place) for page in self._pages if page.parked for place, time_ms in enumerate(page.times) if not time_ms)
 
-    def first_in_turn(self, offset: int) -> int:
-        """The first offset from `offset` on in a run that `takes_turn`, or NEVER."""
+    def first_in_turn(self, offset: int, with_delayed: bool = False) -> int:
+        """The first offset from `offset` on in a run that `takes_turn`, or NEVER. `with_delayed`: in any run that is not dead."""
         for page in islice(self._pages, max(bisect_right(self._starts, offset) - 1, 0), None):
-            if page.parked or any(page.marks):
+            if with_delayed or page.parked or any(page.marks):
                 places = range(max(bisect_right(page.firsts, offset) - 1, 0), len(page.firsts))
                 for run in map(page.run, places):
-                    if run.stop > offset and run.takes_turn:
+                    if run.stop > offset and (run.takes_turn or (with_delayed and not run.cause)):
                         return max(run.first, offset)
         return NEVER
 

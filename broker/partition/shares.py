@@ -45,7 +45,7 @@ class Memo(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Totals(msgspec.Struct, array_like=True, gc=False):
     """Records of a group that were given up, that were deleted unfinished, and whose time of delivery could not be read.
 
-    From 0.6.0 on: those that were accepted, failed attempts, and records that an operator has cancelled.
+    From 0.6.0 on: those that were accepted, failed attempts, records that an operator has cancelled, and those that a newer one has replaced.
     """
 
     dead: int = 0
@@ -54,6 +54,7 @@ class Totals(msgspec.Struct, array_like=True, gc=False):
     done: int = 0
     failed: int = 0
     cancelled: int = 0
+    replaced: int = 0
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):

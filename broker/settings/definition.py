@@ -94,14 +94,15 @@ class ReplicaPairs:
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """A text that matches the regular expression `pattern`. `shown` says the same for people."""
+    """A text that matches the regular expression `pattern`. `shown` says the same for people. In a list, every item must match."""
 
     pattern: str
     shown: str
 
     def problem(self, value: SettingValue) -> str:
         """Why `value` is refused, "" when it is not."""
-        return "" if re.fullmatch(self.pattern, str(value)) else f"String must be {self.shown}"
+        items = value if isinstance(value, tuple) else (value,)
+        return "" if all(re.fullmatch(self.pattern, str(item)) for item in items) else f"String must be {self.shown}"
 
     def describe(self) -> str:
         return self.shown

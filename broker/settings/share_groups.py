@@ -6,6 +6,7 @@ import re
 
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
+from chronik._kafka.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, RATE_EXAMPLES, RATE_PATTERN, UNLIMITED
 from chronik._kafka.sharing import PAUSED_TOPICS
 
 RETENTION_HOLD = "share.retention.hold.enable"
@@ -28,6 +29,13 @@ def reset_duration_ms(reset: str) -> int | None:
         return None
     days, hours, minutes, seconds = (float(part or 0) for part in found.groups())
     return round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 1000)
+
+
+def _limit(name: str, doc: str, pattern: str, shown: str) -> None:
+    """Define the two settings of a limit; see `chronik._kafka.limits`."""
+    valid = Form(rf"(?:[a-zA-Z0-9._-]{{1,249}}:)?(?:{pattern})", f"{shown}, with TOPIC: before it for one topic")
+    SHARE.group_only(name, _T.LIST, "", doc, valid, acts=True)
+    SHARE.group_only(name + DECLARED, _T.LIST, "", f"What workers have declared. It holds where {name} has no entry.", valid, acts=True)
 
 
 SHARE = KindSettings("share")
@@ -60,6 +68,9 @@ SHARE.group_only(
 SHARE.group_only("share.redelivery.backoff.max.ms", _T.INT, "900000", "The wait after a failed delivery stops growing here.", Range(0), acts=True)
 SHARE.group_only(RETENTION_HOLD, _T.BOOLEAN, "false", "Retention keeps the records that the group has not finished.", acts=True)
 SHARE.group_only(KEY_ORDER, _T.BOOLEAN, "false", "A record is delivered only when the earlier records of its key are finished.", acts=True)
+_limit(RATE, "Jobs that may begin in a time, on all members together.", f"{RATE_PATTERN}|{UNLIMITED}", f"none or a rate {RATE_EXAMPLES}")
+_limit(KEY_CONCURRENCY, "Keys take turns, and so many records of each are out at most.", f"[1-9][0-9]{{0,3}}|10000|{UNLIMITED}", "none or 1 to 10000")
+_limit(KEY_LATEST, "Only the newest due record of a key is delivered; older ones are finished.", "true|false", "true or false")
 SHARE.group_only(PAUSED_TOPICS, _T.LIST, "", "Topics of which members get no records; * pauses all.", acts=True)
 SHARE.group_only("share.renew.acknowledge.enable", _T.BOOLEAN, "true", "Members may renew their locks.", acts=True)
 SHARE.group_only(

@@ -6,11 +6,14 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 
-from chronik._kafka.jobs import short_key
+from chronik._kafka.jobs import KEY_BYTES_MAX, short_key
 from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
 from chronik._kafka.records.builder import seal
 from chronik._kafka.records.record_scan import record_positions, unsigned
 from wal.entry import Buffer
+
+NO_KEY = bytes(KEY_BYTES_MAX + 1)
+"""Stands for the key of a record without one. `short_key` returns nothing as long."""
 
 
 class OpenBatch:
@@ -51,10 +54,10 @@ class OpenBatch:
         return self._records[positions[place] : positions[place + count]], count
 
     def keys(self, first: int, stop: int) -> list[bytes | None]:
-        """The key at each offset; None without a key or a record. Raises IndexError or ValueError if a record is malformed."""
+        """The key at each offset; None without a record. Raises IndexError or ValueError if a record is malformed."""
         places = slice(bisect_left(self.offsets, first), bisect_left(self.offsets, stop))
         data = self._data
-        keys = [_key(data, position) for position in self._positions[places]]
+        keys: list[bytes | None] = [_key(data, position) for position in self._positions[places]]
         if len(keys) == stop - first:
             return keys
         by_offset = dict(zip(self.offsets[places], keys, strict=True))
@@ -76,7 +79,7 @@ def _offset_delta(records: bytes, position: int) -> int:
     return unsigned(records, unsigned(records, timestamp_at)[1])[0] >> 1
 
 
-def _key(records: bytes, at: int) -> bytes | None:
+def _key(records: bytes, at: int) -> bytes:
     while records[at] & 0x80:  # the length
         at += 1
     at += 2  # its last byte, and the attributes
@@ -90,5 +93,5 @@ def _key(records: bytes, at: int) -> bytes | None:
     if length & 0x80:
         length, at = unsigned(records, at - 1)
     if length & 1:
-        return None
+        return NO_KEY
     return short_key(records[at : at + (length >> 1)])

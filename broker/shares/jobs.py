@@ -12,8 +12,8 @@ class Jobs(msgspec.Struct, frozen=True):
     """Records by their state. `due` includes all offsets that the group has not read yet. `dying` ones wait for the dead-letter topic.
 
     `retrying` ones have failed, and are also `delayed` or `due`.
-    `dead`, `lost`, `unreadable_times`, `done`, `failed` and `cancelled` count since the group began or was reset, as in `Totals`.
-    `behind_key` ones wait for an earlier record of their key. `hot_key_records` of them have the same key as the one at `hot_key_offset`.
+    `dead`, `lost`, `unreadable_times`, `done`, `failed`, `cancelled` and `replaced` count since the group began or was reset, as in `Totals`.
+    `behind_key` ones wait until their key has room. `hot_key_records` of them have the same key as the one at `hot_key_offset`.
     """
 
     due: int = 0
@@ -30,6 +30,7 @@ class Jobs(msgspec.Struct, frozen=True):
     done: int = 0
     failed: int = 0
     cancelled: int = 0
+    replaced: int = 0
 
     @property
     def unfinished(self) -> int:
@@ -48,6 +49,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     `obstacle`: the `Obstacle` that the leader has found, if any. It is text, because a later version may know more.
     `long_running_offset`: the oldest locked record if it seems to hang, otherwise -1. `has_blocked_key`: a line has stood still for long.
     `repeated`: records that repeat a failed job, as Celery's retries do, since this leader began.
+    `key_obstacle`: the `Obstacle` of the records behind their key.
     Version 0.2.0 sends and reads the first six fields.
     """
 
@@ -66,3 +68,4 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     repeated: int = 0
     problems: tuple[GroupProblem, ...] = ()
     has_blocked_key: bool = False
+    key_obstacle: str = ""

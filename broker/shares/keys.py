@@ -1,4 +1,4 @@
-"""Reads the keys of a queue's records from its windows, for groups that keep the order of keys."""
+"""Reads the keys of a queue's records from its windows, for groups whose keys take turns."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import NamedTuple
 from broker.partition.partition import Partition
 from broker.partition.runs import Run
 from broker.shares.context import UNORDERED, ShareContext
+from broker.shares.cutting import NO_KEY
 from broker.shares.loading import READ_COST, Loader
 from broker.shares.window import Window
 
@@ -16,7 +17,7 @@ KEYS_PER_COST = 5
 
 
 class Found(NamedTuple):
-    """`keys`: of consecutive offsets; None where there is no key or no record. `cost`: of the step, 0 if it has to wait for the loader."""
+    """`keys`: of consecutive offsets; None where there is no record. `cost`: of the step, 0 if it has to wait for the loader."""
 
     keys: list[bytes | None]
     cost: int
@@ -29,12 +30,12 @@ class KeyReader:
         self._context = context
         self._loader = loader
 
-    def read(self, first: int, stop: int, count: int = KEYS_PER_STEP) -> Found:
-        """Return up to `count` keys of the records from `first` to before `stop`. If there are none yet, this was a step towards them."""
+    def read(self, first: int, stop: int) -> Found:
+        """Return up to `KEYS_PER_STEP` keys of the records from `first` to before `stop`. If there are none yet, this was a step towards them."""
         loader = self._loader
         window = loader.find(first)
         if window is not None:
-            return self._from_window(window, first, min(stop, window.stop, first + count, first + KEYS_PER_STEP))
+            return self._from_window(window, first, min(stop, window.stop, first + KEYS_PER_STEP))
         if loader.busy or loader.error:
             return Found([], 0)
         loader.read_old(Run(first, stop))
@@ -65,4 +66,4 @@ class KeyReader:
                 return batch.keys(first, stop)
         text = "share group %r gets offset %d of %s-%d and the rest of its batch in any order: the batch is damaged or too large to read its keys"
         self._context.report(UNORDERED, text, self._group, first, self._partition.topic, self._partition.index, count=stop - first)
-        return [None] * (stop - first)
+        return [NO_KEY] * (stop - first)

@@ -3,7 +3,7 @@
 Pure. Each run is in exactly one of these five places. Locks are not replicated: for the next leader a locked run is ready, and its current
 delivery does not count, as in Kafka. `now_ms` is the monotonic clock, for locks; `wall_ms` is the wall clock, for delays.
 
-A parked run is due, but not ready. In a group that keeps the order of keys, only `broker.shares.order` makes runs ready.
+A parked run is due, but not ready. Where keys take turns (`keeps_order`), only `broker.shares.order` makes runs ready.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class Ledger:
     """`runs`: those that are ready or locked, by first offset. `waiting`: the delayed, parked and dead ones. `locks`: by member, by offset.
 
     `moves` grows with each sign of progress. `_ready`: heap of first offsets. `_changed`: for the next `take_change`; None for a finished run.
-    `_ended`: for the next `take_ended`. `unlocks` grows with each lock that ends. `_hidden`: ready runs that one fetch passes over.
+    `_ended`, `_returned`: for `take_ended` and `take_returned`.
+    `unlocks` grows with each lock that ends. `_hidden`: ready runs that one fetch passes over.
     `repeated`: see `Position`.
     """
 
@@ -64,6 +65,7 @@ class Ledger:
         self._counts = counts
         self.keeps_order = False
         self._ended: list[range] = []
+        self._returned: list[range] = []
         self.unpark()
 
     def _place(self, run: Run, parks: bool = False) -> None:
@@ -108,6 +110,9 @@ class Ledger:
     @property
     def ready_count(self) -> int:
         return len(self._ready)
+
+    def ready_records(self) -> int:
+        return sum(run.stop - run.first for run in self.ready())
 
     @property
     def change_count(self) -> int:
@@ -258,8 +263,8 @@ class Ledger:
             self._counts["exhausted"] += run.stop - run.first
         is_timed = not cause and (delay_ms > 0 or self.keeps_order)  # the order finds failed records by their time
         due_ms = wall_ms + delay_ms if is_timed else 0
-        if cause and self.keeps_order:
-            self._ended.append(range(run.first, run.stop))
+        if self.keeps_order:
+            (self._ended if cause else self._returned).append(range(run.first, run.stop))
         has_failed = deliveries > run.deliveries or bool(reason)
         if has_failed:
             self.totals.failed += run.stop - run.first
@@ -368,7 +373,7 @@ class Ledger:
         runs = self._take_ready(first, stop)
         for run in runs:
             self._finish(run.first)
-        runs += [self._take_waiting(run, first, stop) for run in self.waiting.between(first, stop) if not run.cause]
+        runs += self.skip_waiting(first, stop)
         held = [offset for member in list(self.locks) for offset in self._revoke(member, first, stop)]
         count = len(held) + sum(run.stop - run.first for run in runs)
         self.totals.cancelled += count
@@ -386,6 +391,13 @@ class Ledger:
         if not locks:
             del self.locks[member]
         return offsets
+
+    def skip_waiting(self, first: int, stop: int) -> list[Run]:
+        """Finish and return those of these records that wait, except those that are given up."""
+        runs = [self._take_waiting(run, first, stop) for run in self.waiting.between(first, stop) if not run.cause]
+        if self.keeps_order:
+            self._ended += [range(run.first, run.stop) for run in runs]
+        return runs
 
     def _take_waiting(self, run: Run, first: int, stop: int) -> Run:
         """Remove and return the part of a waiting run from `first` to before `stop`."""
@@ -412,6 +424,20 @@ class Ledger:
     def end_order(self) -> None:
         self.keeps_order = False
         self._ended = []
+        self._returned = []
+
+    def replace(self, first: int, stop: int) -> None:
+        """Finish waiting records unhandled, because their keys have newer ones."""
+        count = sum(run.stop - run.first for run in self.skip_waiting(first, stop))
+        self.totals.replaced += count
+        self._counts["replaced"] += count
+        self.moves += 1
+
+    def take_returned(self) -> list[range]:
+        """The records that have come back from their members, to be delivered again, since the last call."""
+        returned = self._returned
+        self._returned = []
+        return returned
 
     def take_ended(self) -> list[range]:
         """The records that were finished, given up or deleted since the last call."""
@@ -424,7 +450,7 @@ class Ledger:
             return
         self.waiting.pop(run.first)
         rest = run.first
-        for first, stop in _spans(offsets):
+        for first, stop in spans_of(offsets):
             if rest < first:
                 self._keep_waiting(run.part(rest, first))
             self._store(run.part(first, stop))
@@ -455,7 +481,7 @@ class Ledger:
         return Run(first, stop)
 
 
-def _spans(offsets: Sequence[int]) -> Iterator[tuple[int, int]]:
+def spans_of(offsets: Sequence[int]) -> Iterator[tuple[int, int]]:
     """First and stop of each series of consecutive offsets."""
     first = stop = offsets[0]
     for offset in offsets:

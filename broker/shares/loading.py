@@ -8,6 +8,7 @@ from functools import partial
 from broker.partition.api import SLOW, ReadResult
 from broker.partition.partition import Partition
 from broker.partition.runs import Run
+from broker.shares.clips import Clips
 from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.cutting import OpenBatch
 from broker.shares.window import BATCHES_MAX, Window
@@ -91,16 +92,24 @@ class Loader:
         self._ahead_bytes = READ_BYTES_MAX
         self.new: Window | None = None
         self.old: list[Window] = []
+        self._clips = Clips()
         self.busy = False
         self.large = False
         self.keeps_order = False
         self.error = ErrorCode.NONE
 
     def find(self, offset: int) -> Window | None:
+        """A clip comes before a window whose batch would have to be opened again."""
         for window in (self.new, *self.old):
             if window is not None and window.covers(offset):
-                return window
-        return None
+                return window if window.place_of(offset) in window.opened else self._clips.find(offset) or window
+        return self._clips.find(offset)
+
+    def maybe_clip(self, window: Window, offset: int, keys: int) -> None:
+        """Keep the records from `offset` on when their window goes. `keys`: how many others need the same."""
+        if offset < window.stop and self._clips.find(offset) is None:
+            self._clips.add(window, offset, keys, self.is_lean())
+            self._count()
 
     def has_large_window(self, offset: int) -> bool:
         window = self.find(offset)
@@ -112,10 +121,11 @@ class Loader:
         self.new = None
         self._read(offset, self._ahead_bytes, read_committed, self._inspect)
 
-    def read_old(self, run: Run) -> None:
+    def read_old(self, run: Run, times: int = 1) -> None:
+        """Read the records of `run`, and what follows up to so many times their size."""
         del self.old[0 if self.is_lean() else OLD_WINDOWS_MAX - 1 :]
         size = self._partition.available_bytes(run.first) - self._partition.available_bytes(run.stop)
-        self._read(run.first, size, False, self._keep_old)
+        self._read(run.first, times * size, False, self._keep_old)
 
     def nearby_records(self, offset: int) -> int:
         """About so many records are cheaper to read along than to skip with a further read."""
@@ -183,6 +193,7 @@ class Loader:
         if not self.keeps_order or not self._partition.config.compacted:
             return
         self.old = [one for one in self.old if not _overlap(one, window)]
+        self._clips.remove(partial(_overlap, other=window))
         if self.new is not None and _overlap(self.new, window):
             self.new = None
 
@@ -246,7 +257,7 @@ class Loader:
             self._context.large_reads.remove(self)
 
     def _count(self, reading_bytes: int = 0) -> None:
-        size = reading_bytes + sum(window.size_bytes for window in (self.new, *self.old) if window is not None)
+        size = reading_bytes + self._clips.size_bytes + sum(window.size_bytes for window in (self.new, *self.old) if window is not None)
         self._context.windows.add(size - self._counted_bytes)
         self._counted_bytes = size
         self._context.cached.pop(self.drop, None)
@@ -255,6 +266,7 @@ class Loader:
 
     def drop(self) -> None:
         self.new, self.old = None, []
+        self._clips = Clips()
         self._count()
 
     def close(self) -> None:

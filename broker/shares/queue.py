@@ -19,9 +19,12 @@ from broker.shares.jobs import Jobs, Position
 from broker.shares.keys import KeyReader
 from broker.shares.ledger import RUNS_PER_STEP, Ledger
 from broker.shares.letter_book import LetterWindow, is_book
+from broker.shares.limits import KeyRule, Limits
 from broker.shares.lines import Lines
 from broker.shares.loading import READ_COST, READS_MAX, Loader
-from broker.shares.order import KeyOrder
+from broker.shares.order import KeyOrder, Services
+from broker.shares.pace import Pace
+from broker.shares.permits import AskForCredit
 from broker.shares.reporting import Reporter
 from broker.shares.revoked import Revoked
 from broker.shares.settings import ShareSettings
@@ -37,6 +40,8 @@ IDLE_MS = 2_000
 RUNS_PER_TURN = 1_000
 LOOK_AHEAD_RECORDS = 1_000
 """While no member asks, the leader reads on until it knows so many due records. So delayed ones do not count as due."""
+TURNS_READ = 32
+"""Where keys take turns, a read is so many times as long as the records that are ready. It then serves their next turns, too."""
 PASSED_RUNS_MAX = 20_000
 """New records pass at most so many ready retries. Only with an order can there be as many."""
 
@@ -47,6 +52,7 @@ class Owner(Protocol):
     partition: Partition
     context: ShareContext
     waiters: FetchWaiters
+    ask_for_credit: AskForCredit
 
     def write(self, group: str, done: Callable[[ErrorCode], None] | None = None) -> None: ...
 
@@ -58,7 +64,7 @@ class Queue:
 
     `inherited`: it comes from an earlier leader, and no worker that prefetches has asked yet. `_reclaim_until_ms`: such workers get nothing before.
     `letters_fail`: the last attempt to write its dead letters has failed. `token` stands for it among the node's `Reasons`.
-    `_order`: None unless the group keeps the order of keys. `_looked_ms`: the wall time of the last look for due records.
+    `_order`: None unless its keys take turns. `_pace`: None without a rate. `_looked_ms`: the wall time of the last look for due records.
     `_has_retried`: the last response began with a retry.
     """
 
@@ -82,6 +88,7 @@ class Queue:
         self._timer: Slot | None = None
         self._has_expired_locks = False
         self._order: KeyOrder | None = None
+        self._pace: Pace | None = None
         self._looked_ms = 0
         self._revoked = Revoked()
 
@@ -95,7 +102,8 @@ class Queue:
     @property
     def reads(self) -> int:
         """How many of a fetch's READS_MAX it takes to wait for this queue. 0: it does not read now."""
-        return READS_MAX if self._loader.large else int(self._loader.busy)
+        is_asking = self._pace is not None and self._pace.is_asking
+        return READS_MAX if self._loader.large or is_asking else int(self._loader.busy)
 
     def is_inside_large_batch(self) -> bool:
         """Whether its next record is in a large batch in memory. That should be used up before it is dropped and read again."""
@@ -107,9 +115,8 @@ class Queue:
 
     def position(self) -> Position:
         self.trim()
-        if not self._context.settings(self.group).keeps_order:
-            self._end_order()
-        return self._reporter.position(self._lines, self._obstacle())
+        self._end_old_limits(self._context.settings(self.group).limits.of(self.partition.topic))
+        return self._reporter.position(self._lines, self._obstacle(), "" if self._order is None else self._order.rule.obstacle)
 
     @property
     def _lines(self) -> Lines:
@@ -129,7 +136,8 @@ class Queue:
             Obstacle.OPEN_TRANSACTION: needs_new_records and settings.read_committed and ledger.end_offset >= partition.last_stable_offset,
             Obstacle.SESSION_LIMIT: context.refuses_sessions(self.group),
         }
-        return next((obstacle for obstacle, is_met in found.items() if is_met), "")
+        of_rate = "" if self._pace is None else self._pace.obstacle()
+        return next((obstacle for obstacle, is_met in found.items() if is_met), of_rate)
 
     def _settings(self) -> ShareSettings:
         """Failures divide runs. Far beyond the node's limit, the parts are delivered again at once, so that they need no further room."""
@@ -146,14 +154,52 @@ class Queue:
         run = ledger.next_ready()
         return self.partition.available_bytes(ledger.end_offset if run is None else run.first)
 
-    # The order of keys
+    # The limits of the group
 
-    def _begin_order(self) -> None:
+    def _follow(self, limits: Limits) -> None:
+        self._end_old_limits(limits)
+        if limits.keys is not None and self._order is None:
+            self._begin_order(limits.keys)
+        if limits.rate is not None and self._pace is None:
+            self._pace = Pace(self.group, self.partition, self._context, self._owner.ask_for_credit, self._owner.waiters.wake)
+
+    def _end_old_limits(self, limits: Limits) -> None:
+        if self._order is not None and self._order.rule != limits.keys:
+            self._end_order()
+        if limits.rate is None:
+            self._pace = None
+
+    def _allowed(self, demand: Demand) -> int:
+        """How many more records the response may get now."""
+        return demand.records if self._pace is None else min(demand.records, self._pace.credit())
+
+    def _maybe_ask_for_credit(self, pace: Pace, demand: Demand) -> None:
+        """Only for jobs that would begin at once. Credit that is not used is lost to the other partitions."""
+        if demand.taken or pace.credit() or self._loader.busy or self._blocked_by_locks():
+            return
+        jobs = min(self.ledger.ready_records() or self._lines.offered(demand.records), demand.records)
+        if jobs:
+            self._used_ms = self._asked_ms
+            pace.maybe_ask(jobs)
+
+    def _blocked_by_locks(self) -> bool:
+        return self.ledger.locked_records >= self._context.settings(self.group).locks_max
+
+    def _begin_order(self, rule: KeyRule) -> None:
         owner, loader = self._owner, self._loader
         loader.keeps_order = True
         loader.drop()  # a batch in them may count as unreadable only because the node was busy
         keys = KeyReader(self.group, self.partition, self._context, loader)
-        self._order = KeyOrder(self.group, self.partition, self._context, self.ledger, keys, partial(owner.write, self.group), owner.waiters.wake)
+        services = Services(keys, partial(owner.write, self.group), owner.waiters.wake, self._admit_for_order)
+        self._order = KeyOrder(self.group, rule, self.partition, self._context, self.ledger, services)
+
+    def _admit_for_order(self, is_needed: bool) -> int | None:
+        """See `Services.admit`."""
+        settings = self._context.settings(self.group)
+        has_unread = self.ledger.end_offset < self._readable_end(settings)
+        if not has_unread or not (is_needed or self._owner.room(self) > 0):
+            return None
+        return self._admit(settings)
 
     def _end_order(self) -> None:
         if self._order is not None:
@@ -180,10 +226,7 @@ class Queue:
             return Delivery()  # they could not be acknowledged, and would use up their deliveries
         if demand.prefetches and self._awaits_holders():
             return Delivery()
-        if not settings.keeps_order:
-            self._end_order()
-        elif self._order is None:
-            self._begin_order()
+        self._follow(settings.limits.of(self.partition.topic))
         self._looked_ms = context.wall_time_ms()
         ledger.end_delays(self._looked_ms)
         self.trim()
@@ -201,7 +244,9 @@ class Queue:
         if delivery.acquired:
             self._has_retried = ledger.runs[delivery.acquired[0].first].was_delivered
         if self._order is not None and delivery.acquired:
-            delivery.is_urgent = self._order.take_urgency()
+            delivery.is_urgent = self._order.is_urgent(demand.taken)
+        if self._pace is not None and effort < RUNS_PER_TURN:
+            self._maybe_ask_for_credit(self._pace, demand)
         if effort:
             self._used_ms = context.clock.now_ms()
         self._arm()
@@ -239,7 +284,7 @@ class Queue:
             self._blocked = True
             return 0
         order = self._order
-        if order is not None and (cost := order.step(self._looked_ms, demand.records, bool(delivery.acquired))) is not None:
+        if order is not None and (cost := order.step(self._looked_ms, self._allowed(demand), bool(delivery.acquired))) is not None:
             return cost
         run = ledger.next_ready()
         if run is None and order is None and ledger.waiting.parked:
@@ -254,7 +299,7 @@ class Queue:
             return self._hand_out(run, window, demand, delivery, settings)
         if loader.busy or loader.error:
             return 0
-        loader.read_old(run if order is None else ledger.nearby_ready(loader.nearby_records(run.first)))
+        loader.read_old(run if order is None else ledger.nearby_ready(loader.nearby_records(run.first)), 1 if order is None else TURNS_READ)
         return READ_COST
 
     def _admit(self, settings: ShareSettings, parks: bool = False) -> int:
@@ -312,7 +357,7 @@ class Queue:
         needs_read = window is None or not window.covers(ledger.end_offset)
         if needs_read and self._loader.is_lean():
             return
-        knows_enough = sum(run.stop - run.first for run in ledger.ready()) + ledger.waiting.parked >= LOOK_AHEAD_RECORDS
+        knows_enough = ledger.ready_records() + ledger.waiting.parked >= LOOK_AHEAD_RECORDS
         if not knows_enough and self._admit(context.settings(self.group)):
             self._used_ms = context.clock.now_ms()
             self._arm()
@@ -340,7 +385,7 @@ class Queue:
         counts_calls = demand.calls.are_counted
         portion = demand.asked if counts_calls else settings.portion(demand.asked, run.deliveries)
         room = min(demand.records, portion - demand.taken)
-        count = min(room, settings.locks_max - ledger.locked_records, run.stop - first)
+        count = min(room, self._allowed(demand), settings.locks_max - ledger.locked_records, run.stop - first)
         if count <= 0:
             return 0
         place = window.place_of(first)
@@ -366,6 +411,10 @@ class Queue:
         delivery.acquired.append(Acquired(first, stop, run.deliveries + 1, run.ending if counts_calls else Ending.UNKNOWN.value))
         demand.records = room - (stop - first)
         demand.taken += stop - first
+        if self._pace is not None:
+            self._pace.spend(stop - first)
+        if self._order is not None:
+            self._loader.maybe_clip(window, stop, self._order.lines.key_count)
         return 1
 
     # Locks from an earlier leader or connection
@@ -472,8 +521,9 @@ class Queue:
         return touched
 
     def _cancel(self, spans: Sequence[tuple[int, int]]) -> Touched:
-        self._end_order()  # the next fetch finds the turns again, once this change is committed
         results = [self.ledger.cancel(first, stop) for first, stop in spans]
+        if self._order is not None:
+            self._order.notice_cancellation(spans)
         held = [offset for _, offsets in results for offset in offsets]
         if held:
             self._revoked.add(held, self._context.clock.now_ms() + self._settings().lock_ms)
@@ -511,13 +561,13 @@ class Queue:
             else:
                 self._context.report(LOST, text, self.group, *facts, count=lost)
             if self._order is not None:
-                self._order.lines.trim(offset)
+                self._order.lines.remove(0, offset)
             self._write()
         return bool(lost)
 
     def _write(self, done: Callable[[ErrorCode], None] | None = None) -> None:
         if self._order is not None:
-            self._order.free_after_commit()
+            self._order.free_places()
         self._owner.write(self.group, done)
 
     def _has_work(self) -> bool:

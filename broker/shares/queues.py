@@ -14,6 +14,7 @@ from broker.partition.waiters import FetchWaiters
 from broker.shares.context import ShareContext
 from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.letter_book import is_book
+from broker.shares.permits import AskForCredit
 from broker.shares.queue import Queue
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -31,10 +32,11 @@ def _answer(done: Callable[[ErrorCode], None], result: CommandResult) -> None:
 class PartitionQueues:
     """`waiters`: fetches that wait for something other than new records. `has_dead(queue)`: it has records for the dead-letter topic."""
 
-    def __init__(self, partition: Partition, context: ShareContext, has_dead: Callable[[Queue], None]) -> None:
+    def __init__(self, partition: Partition, context: ShareContext, has_dead: Callable[[Queue], None], ask_for_credit: AskForCredit) -> None:
         self.partition = partition
         self.context = context
         self.waiters = FetchWaiters()
+        self.ask_for_credit = ask_for_credit
         self.queues = {group: Queue(group, stored, self) for group, stored in partition.shares.groups.items()}
         self._has_dead = has_dead
         self._changed: dict[str, None] = {}

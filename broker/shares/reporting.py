@@ -8,8 +8,9 @@ from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
 from broker.shares.jobs import Jobs, Position
 from broker.shares.ledger import Ledger
-from broker.shares.lines import Lines
+from broker.shares.lines import Lines, Longest
 from broker.shares.watching import Stillness
+from chronik._kafka.sharing import Obstacle
 
 STALLED_LOCKS = 2
 """A queue with work is stalled when it has not moved for so many times the duration of a lock."""
@@ -33,11 +34,12 @@ class Reporter:
     def jobs(self, lines: Lines) -> Jobs:
         ledger, waiting, totals = self._ledger, self._ledger.waiting, self._ledger.totals
         overdue = waiting.due_records(self._context.wall_time_ms())
-        behind_key = min(lines.waiting, waiting.parked)  # a record in a line can also be delayed
-        longest = lines.longest()
+        blocked = lines.blocked()
+        behind_key = min(sum(map(len, blocked)), waiting.parked)  # a record in a line can also be delayed
+        longest = Longest.of(blocked)
         unread = self._partition.kept.count(ledger.end_offset, self._partition.high_watermark)
         return Jobs(
-            due=overdue + sum(run.stop - run.first for run in ledger.ready()) + waiting.parked - behind_key + unread,
+            due=overdue + ledger.ready_records() + waiting.parked - behind_key + unread,
             delayed=waiting.records - waiting.dead - waiting.parked - overdue,
             locked=ledger.locked_records,
             dying=waiting.dead,
@@ -51,18 +53,21 @@ class Reporter:
             done=totals.done,
             failed=totals.failed,
             cancelled=totals.cancelled,
+            replaced=totals.replaced,
         )
 
-    def position(self, lines: Lines, obstacle: str) -> Position:
+    def position(self, lines: Lines, obstacle: str, key_obstacle: str) -> Position:
         """The coordinator asks every few seconds, which also shows whether the queue moves."""
         context, ledger, partition = self._context, self._ledger, self._partition
         jobs, ready, end = self.jobs(lines), ledger.ready(), partition.high_watermark
         now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
         stalled_ms = STALLED_LOCKS * context.settings(self._group).lock_ms
-        should_move = jobs.unfinished > jobs.resting and not context.settings(self._group).pauses(partition.topic)
+        is_held_back = obstacle in (Obstacle.PAUSED, Obstacle.RATE_LIMIT)
+        should_move = jobs.unfinished > jobs.resting and not is_held_back
         unmoved_ms = self._moves.measure(ledger.moves, should_move, now_ms)
         first_parked = list(islice(ledger.waiting.parked_runs(), 1))
-        in_line_ms = self._first_in_line.measure(first_parked[0].first if first_parked else -1, jobs.behind_key > 0, now_ms)
+        first_blocked = min((line.first for line in lines.blocked()), default=-1)
+        in_line_ms = self._first_in_line.measure(first_blocked, jobs.behind_key > 0, now_ms)
         due_offset = min([ledger.end_offset, *(run.first for run in (*ready, *first_parked) if not run.due_ms)])
         return Position(
             start_offset=max(min(ledger.end_offset, ledger.waiting.first_offset, *ledger.runs), partition.log_start_offset),
@@ -78,6 +83,7 @@ class Reporter:
             repeated=ledger.repeated,
             problems=context.problems.of(self._group, now_ms),
             has_blocked_key=in_line_ms > stalled_ms + self.call_timeout_ms,
+            key_obstacle=key_obstacle,
         )
 
     def _long_running_offset(self, now_ms: int) -> int:

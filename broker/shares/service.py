@@ -18,6 +18,7 @@ from broker.shares.freshness import Freshness
 from broker.shares.job_requests import JobRequests
 from broker.shares.keeping import Keeper
 from broker.shares.letter_requests import LetterRequests
+from broker.shares.permits import Permits
 from broker.shares.positions import Positions
 from broker.shares.sessions import Sessions
 from broker.shares.starting import Starter
@@ -42,7 +43,8 @@ class ShareService:
         self._coordinators = coordinators
         self._peers = peers
         freshness = Freshness(controller, tasks)
-        self.table = QueueTable(context, partitions, DeadLetters(context, partitions, controller, peers, tasks, freshness).add)
+        dead_letters = DeadLetters(context, partitions, controller, peers, tasks, freshness)
+        self.table = QueueTable(context, partitions, dead_letters.add, Permits(context, coordinators, peers, tasks).ask)
         self.letters = LetterRequests(context, self.table, coordinators, peers)
         self.keeper = Keeper(context, freshness, coordinators, peers, tasks, self.letters.awaits_book)
         self.sessions = Sessions(context, self.table)

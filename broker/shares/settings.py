@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from broker.settings.groups import GroupSettings
-from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
+from broker.settings.share_groups import RETENTION_HOLD
+from broker.shares.limits import GroupLimits
 from chronik._kafka.sharing import ALL_TOPICS, PAUSED_TOPICS
 
 
@@ -21,7 +22,7 @@ class ShareSettings(NamedTuple):
     dead_letter_topic: str
     copies_records: bool
     holds_retention: bool
-    keeps_order: bool
+    limits: GroupLimits
     stores_endings: bool
     paused_topics: frozenset[str]
 
@@ -40,7 +41,7 @@ class ShareSettings(NamedTuple):
             dead_letter_topic=group.text("errors.deadletterqueue.topic.name"),
             copies_records=group.flag("errors.deadletterqueue.copy.record.enable"),
             holds_retention=group.flag(RETENTION_HOLD),
-            keeps_order=group.flag(KEY_ORDER),
+            limits=GroupLimits(group),
             stores_endings=stores_endings,
             paused_topics=frozenset(group.text(PAUSED_TOPICS).split(",")),
         )

@@ -9,6 +9,7 @@ from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
 from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.letter_book import is_book
+from broker.shares.permits import AskForCredit
 from broker.shares.queue import Queue
 from broker.shares.queues import PartitionQueues
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -24,10 +25,11 @@ RUN_BYTES, GROUP_BYTES = 80, 2_000
 class QueueTable:
     """`partitions`: the replicas of this node. `stored_bytes`: the state of their share groups, as of the last sweep."""
 
-    def __init__(self, context: ShareContext, partitions: Mapping[GroupId, Partition], has_dead: Callable[[Queue], None]) -> None:
+    def __init__(self, context: ShareContext, partitions: Mapping[GroupId, Partition], has_dead: Callable[[Queue], None], ask: AskForCredit) -> None:
         self._context = context
         self._partitions = partitions
         self._has_dead = has_dead
+        self._ask = ask
         self._next_ms = 0
         self.stored_bytes = 0
         self.stored_bytes_max = min(STORED_BYTES_MAX, context.budget.limit_bytes // 2)
@@ -37,7 +39,7 @@ class QueueTable:
         if partition is None or not partition.leadership()[1] or partition.config.restoring != restoring:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         writer = partition.shares.writer
-        return writer if isinstance(writer, PartitionQueues) else PartitionQueues(partition, self._context, self._has_dead)
+        return writer if isinstance(writer, PartitionQueues) else PartitionQueues(partition, self._context, self._has_dead, self._ask)
 
     def get(self, partition_id: GroupId) -> PartitionQueues:
         return self.led(self._partitions.get(partition_id))

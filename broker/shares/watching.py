@@ -44,13 +44,20 @@ def judge(position: Position, group: ShareGroup | None, topic: TopicImage, is_pa
         return Judgement(LagStatus.PAUSED, Obstacle.PAUSED, waiting) if waiting > 0 else Judgement(LagStatus.PAUSED)
     if work > 0 and not _has_readers(position, group, topic):
         return Judgement(LagStatus.STOPPED, _why_no_readers(group, topic), work)
-    if waiting > 0 and position.obstacle:
+    is_paced = waiting > 0 and position.obstacle == Obstacle.RATE_LIMIT
+    if waiting > 0 and position.obstacle and not is_paced:
         return Judgement(LagStatus.STALLED if position.stalled else LagStatus.WARNING, position.obstacle, waiting)
     if jobs and position.long_running_offset >= 0 and not position.stalled:
         return Judgement(LagStatus.WARNING, Obstacle.LONG_RUNNING, jobs.locked)
     if jobs and position.has_blocked_key and not position.stalled:
         return Judgement(LagStatus.WARNING, Obstacle.KEY_BLOCKED, jobs.behind_key)
-    return Judgement(LagStatus.STALLED if position.stalled else LagStatus.OK)
+    if position.stalled:
+        return Judgement(LagStatus.STALLED)
+    if is_paced:
+        return Judgement(LagStatus.OK, Obstacle.RATE_LIMIT, waiting)
+    if jobs and jobs.behind_key and position.key_obstacle:
+        return Judgement(LagStatus.OK, position.key_obstacle, jobs.behind_key)
+    return Judgement(LagStatus.OK)
 
 
 def _has_readers(position: Position, group: ShareGroup | None, topic: TopicImage) -> bool:

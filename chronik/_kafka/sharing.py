@@ -97,3 +97,12 @@ class Obstacle(StrEnum):
     LONG_RUNNING = "long_running"
     KEY_BLOCKED = "key_blocked"
     PAUSED = "paused"
+    NO_COORDINATOR = "no_coordinator"
+    RATE_LIMIT = "rate_limit"
+    KEY_CONCURRENCY = "key_concurrency"
+    KEY_ORDER = "key_order"
+    KEY_LATEST = "key_latest"
+
+
+CHOSEN_OBSTACLES = frozenset((Obstacle.RATE_LIMIT, Obstacle.KEY_CONCURRENCY, Obstacle.KEY_ORDER, Obstacle.KEY_LATEST))
+"""The group's own limits. Jobs that wait for them are no fault."""

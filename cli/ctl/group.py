@@ -119,16 +119,17 @@ def _exception_lines(session: Session, name: str, row: dict[str, Any]) -> list[s
 
 def _job_lines(session: Session, partitions: list[dict[str, Any]]) -> list[str]:
     """Also adds `hot_key` to the partitions with the longest lines."""
-    jobs = [{"retrying": None} | one | one["jobs"] for one in partitions if one["jobs"]]
+    jobs = [{"retrying": None, "replaced": 0} | one | one["jobs"] for one in partitions if one["jobs"]]
     if not jobs:
         return ["The states of its jobs are unknown: they need the admin API, and take a few seconds."]
     hot = hottest(partitions)
+    columns = JOBS | ({"replaced": "REPLACED"} if any(one.get("replaced") for one in jobs) else {})
     if not hot:
-        return table(jobs, {field: heading for field, heading in JOBS.items() if field != "behind_key"})
+        return table(jobs, {field: heading for field, heading in columns.items() if field != "behind_key"})
     with session.kafka() as client:
         for one in hot:
             one["hot_key"] = read_hot_key(client, one)
-    return [*table(jobs, JOBS), "", *map(hot_key_line, hot)]
+    return [*table(jobs, columns), "", *map(hot_key_line, hot)]
 
 
 def _type_line(row: dict[str, Any]) -> str:

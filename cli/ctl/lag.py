@@ -10,6 +10,7 @@ from urllib.parse import quote
 import typer
 
 from chronik._command.hints import as_typed
+from chronik._kafka.sharing import CHOSEN_OBSTACLES
 from cli.ctl.command import ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import counted, table
 from cli.ctl.times import duration
@@ -39,6 +40,11 @@ QUEUE_REASONS = {
     "long_running": "members only renew its lock; if jobs hang, give them a timeout and restart their workers",
     "key_blocked": "an earlier job of their key fails or does not end; chronik jobs GROUP --waiting names it",
     "paused": "it is paused; chronik group resume ends that",
+    "no_coordinator": "the group's coordinator, which keeps its rate, does not respond; see kraft-ctl health",
+    "rate_limit": "they begin at the group's rate; share.rate.limit changes it",
+    "key_concurrency": "as many jobs of their key run as the group allows; share.key.concurrency changes that",
+    "key_order": "an earlier job of their key is not finished",
+    "key_latest": "an older job of their key runs",
 }
 """By the values of `chronik._kafka.sharing.Obstacle`."""
 ADMIN_TIMEOUT_S = 2.0
@@ -76,7 +82,8 @@ def lag(
 
 
 def _meaning(group: Mapping[str, Any]) -> str | None:
-    if group.get("waiting") and group["status"] != "paused":
+    is_held_up = any(one["reason"] not in CHOSEN_OBSTACLES for one in group.get("waiting", ()))
+    if is_held_up and group["status"] != "paused":
         return "has jobs that wait; see below"
     return REASONS.get("failing" if group["status"] == "warning" and _failure_lines(group) else group["status"])
 

@@ -38,6 +38,7 @@ EFFECTS = {
         confirmed redelivered dead_letters ending_postponed ending_interrupted
     """,
     "letters": "resend discard copied_again",
+    "limits": "rate_reached places_used passed replaced",
     "operators": "cancel cancel_running run_now paused",
     "order": """
         successors redelivered dead_letters ending_postponed ending_interrupted

@@ -16,6 +16,7 @@ SHORT_RUNS = {
     "cluster": (4, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),
     "order": (4, _FEW_EVENTS),
+    "limits": (1, _FEW_EVENTS),
     "letters": (2, _FEW_EVENTS),
     "operators": (3, _FEW_EVENTS),
     "mirrors": (1, {}),

@@ -21,6 +21,7 @@ from tests.simulation.garbage import rare_collections
 from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.queues.cluster import QueueCluster
 from tests.simulation.queues.letters import LetterCluster
+from tests.simulation.queues.limits import LimitedCluster
 from tests.simulation.queues.operators import OperatedCluster
 from tests.simulation.queues.order import OrderedCluster
 from tests.simulation.queues.thinning import ThinnedCluster, TieredJobs
@@ -55,6 +56,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "cluster": WholeCluster,
     "queues": QueueCluster,
     "order": OrderedCluster,
+    "limits": LimitedCluster,
     "letters": LetterCluster,
     "operators": OperatedCluster,
     "mirrors": Mirroring,

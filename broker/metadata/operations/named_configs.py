@@ -14,12 +14,13 @@ from broker.settings.client_metrics import CLIENT_METRICS_SETTINGS, subscription
 from broker.settings.groups import GROUP_SETTINGS, check_group_configs
 from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.limits import LIMIT_SETTINGS
 from chronik._kafka.sharing import PAUSED_TOPICS
 
 GROUPS_MAX = 10_000
 CHARACTERS_MAX = 4096
 """Of the name and the settings of one resource."""
-_LEVELS = {RETENTION_HOLD: RELEASE_0_3, KEY_ORDER: RELEASE_0_5, PAUSED_TOPICS: RELEASE_0_6}
+_LEVELS = {RETENTION_HOLD: RELEASE_0_3, KEY_ORDER: RELEASE_0_5, **dict.fromkeys((PAUSED_TOPICS, *LIMIT_SETTINGS), RELEASE_0_6)}
 """Settings that older nodes would refuse or ignore."""
 
 Configs = Mapping[str, str]

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from broker.metrics import COUNTER, GAUGE, Family, Sample, gauge
 from broker.node.parts.consumer_lag import GroupLag
 from broker.shares.service import ShareService
+from chronik._kafka.sharing import CHOSEN_OBSTACLES
 
 EVENTS = (
     "delivered",
@@ -21,6 +22,7 @@ EVENTS = (
     "exhausted",
     "dead_lettered",
     "cancelled",
+    "replaced",
     "lost",
     "unreadable_time",
 )
@@ -51,12 +53,15 @@ def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:
     """Of the groups that this node coordinates. They include topics that no member has read."""
     due: Counter[tuple[str, str]] = Counter()
     blocked: list[Sample] = []
+    limited: list[Sample] = []
     letters: list[Sample] = []
     retrying: Counter[tuple[str, str]] = Counter()
     for group in groups:
         if group.history:  # only share groups have one
             letters.append(Sample({"group": group.group}, group.open_letters))
-        blocked += [Sample({"group": group.group, "topic": one.topic, "reason": one.reason}, one.records) for one in group.waiting]
+        for one in group.waiting:
+            sample = Sample({"group": group.group, "topic": one.topic, "reason": one.reason}, one.records)
+            (limited if one.reason in CHOSEN_OBSTACLES else blocked).append(sample)
         for partition in group.partitions:
             if partition.jobs is not None:
                 due[group.group, partition.topic] += partition.jobs.due + partition.jobs.locked
@@ -64,6 +69,7 @@ def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:
     samples = tuple(Sample({"group": group, "topic": topic}, count) for (group, topic), count in due.items())
     yield Family("chronik_share_backlog_records", GAUGE, "Jobs that are due or with a member, also in topics that nobody has read.", samples)
     yield Family("chronik_share_blocked_records", GAUGE, "Jobs that wait because nobody reads them, or because a limit is reached.", tuple(blocked))
+    yield Family("chronik_share_limited_records", GAUGE, "Jobs that wait as their group wants: for its rate, or for their key.", tuple(limited))
     samples = tuple(Sample({"group": group, "topic": topic}, count) for (group, topic), count in retrying.items())
     yield Family("chronik_share_retrying_records", GAUGE, "Jobs that have failed, and wait for their next attempt.", samples)
     yield Family("chronik_share_open_letters", GAUGE, "Dead letters that are neither resent nor discarded.", tuple(letters))

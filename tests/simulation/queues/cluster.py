@@ -93,9 +93,13 @@ class QueueCluster(WholeCluster):
         letters = self._dead_letters()
         self.counts["dead_letters"] += len(letters)
         for one in live:
-            lost = [offset for offset, value in enumerate(self._read(one.producer)) if offset not in one.accepted and value not in letters]
+            lost = [offset for offset, value in self.jobs_among(self._read(one.producer)) if offset not in one.accepted and value not in letters]
             if lost:
                 raise Broken(f"LostFromQueue: {one.producer.history.name} offsets {lost[:10]} were neither accepted nor dead letters")
+
+    def jobs_among(self, values):
+        """Offset and value of those that must be accepted, or become dead letters."""
+        return list(enumerate(values))
 
     def _dead_letters(self):
         topic = next(iter(self.nodes.values())).image.topics.get("dlq.g")

@@ -42,7 +42,7 @@ QUEUE_MUTANTS = {
 
 
 def _freed_before_the_commit():
-    return [(KeyOrder, "free_after_commit", lambda order: order._free(order._ledger.take_ended(), ErrorCode.NONE))]
+    return [(KeyOrder, "free_places", lambda order: order._free(order._ledger.take_ended(), ErrorCode.NONE))]
 
 
 def _scan_skips_failed_records():
@@ -74,11 +74,7 @@ def _delivery_frees_the_key():
 
 
 def _lines_never_move():
-    def pass_turns(lines):
-        lines.freed = []
-        return []
-
-    return [(Lines, "pass_turns", pass_turns)]
+    return [(Lines, "_place", lambda *_: None)]
 
 
 ORDER_MUTANTS = {

@@ -7,7 +7,6 @@ from broker.shares import loading
 from broker.shares.context import KEY_LIMIT
 from broker.shares.cutting import OpenBatch
 from broker.shares.jobs import Jobs
-from broker.shares.lines import HOT_RECORDS
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
@@ -337,18 +336,17 @@ def test_a_busy_node_waits_for_the_keys_and_an_unreadable_batch_is_reported(erro
     assert bench.process.node.base.troubles.counts().get("queue_keys_unreadable", 0) == len(first)
 
 
-@pytest.mark.parametrize(("line", "is_hot"), [(1, False), (HOT_RECORDS, True)])
-def test_records_are_urgent_when_a_key_is_hot_or_no_other_is_left(line, is_hot):
+def test_records_are_urgent_when_no_other_can_follow():
     def is_urgent(member, *verdicts):
         assert get(member, *verdicts, max_records=1)
         return member.parts[0].is_urgent
 
     bench = Bench(ON)
     bench.beat("w")
-    send(bench, "a" + "a" * line + "bc")
+    send(bench, "aabc")
     worker = Worker(bench, "w")
     assert not is_urgent(worker)
-    assert is_urgent(worker, (0, ACCEPT)) == is_hot
+    assert not is_urgent(worker, (0, ACCEPT))
     assert not is_urgent(worker)
     assert is_urgent(worker)
     assert not worker.say(1, RELEASE)

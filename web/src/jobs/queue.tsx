@@ -26,6 +26,14 @@ const OBSTACLES: Record<string, string> = {
   key_blocked: "an earlier job of their key fails or does not end; the tab Waiting links to it",
 };
 
+/** The group's own limits. Jobs that wait for them are no fault. */
+const LIMITS: Record<string, string> = {
+  rate_limit: "they begin at the group's rate",
+  key_concurrency: "as many jobs of their key run as the group allows",
+  key_order: "an earlier job of their key is not finished",
+  key_latest: "an older job of their key runs",
+};
+
 /** The growth of a total in the minute before each point. */
 function perMinute(history: Point[], total: 1 | 2): number[] {
   return history.map((point) => {
@@ -55,8 +63,8 @@ export function QueueView({
       {waiting.map(({ topic, records, reason }) => (
         <Notice
           key={topic + reason}
-          tone="warn"
-          title={`${counted(records, "job")} in ${topic}: ${OBSTACLES[reason] ?? `${reason.replaceAll("_", " ")}; chronik lag says what to do`}`}
+          tone={reason in LIMITS ? "accent" : "warn"}
+          title={`${counted(records, "job")} in ${topic}: ${LIMITS[reason] ?? OBSTACLES[reason] ?? `${reason.replaceAll("_", " ")}; chronik lag says what to do`}`}
         />
       ))}
       {problems.map(({ reason, action }) => (

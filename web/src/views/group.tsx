@@ -14,7 +14,7 @@ import { Reset } from "./reset";
 import { TOPIC } from "./topics";
 
 type Member = { member: string; client: string; host: string; instance?: string; active_tasks?: string[]; standby_tasks?: string[] };
-type Jobs = Record<"done" | "cancelled" | "dead" | "lost" | "unreadable_times", Long>;
+type Jobs = Record<"done" | "cancelled" | "replaced" | "dead" | "lost" | "unreadable_times", Long>;
 type Progress = Record<"offset" | "end_offset" | "lag" | "lag_ms", Long | null>;
 type Partition = { topic: string; partition: number; client?: string; status?: string; jobs?: Jobs } & Progress;
 type Details = {
@@ -60,6 +60,7 @@ const QUEUE_PARTITIONS: Column<Partition>[] = [
   numbers("Oldest due", (row) => row.lag_ms, millis),
   numbers("Done", (row) => row.jobs?.done),
   numbers("Cancelled", (row) => row.jobs?.cancelled),
+  numbers("Replaced", (row) => row.jobs?.replaced),
   numbers("Given up", (row) => row.jobs?.dead),
   numbers("Lost", (row) => row.jobs?.lost),
   numbers("Unreadable times", (row) => row.jobs?.unreadable_times),

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, StoredRecord, Surroundings
 from broker.coordinator.groups.records import ManagedKey, managed_record
 from broker.coordinator.groups.share.member import Assignment, ShareMember, Subscription
+from broker.coordinator.groups.share.pacing import Pacer
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
 from broker.metadata.image import TopicImage
@@ -72,8 +73,11 @@ class ShareGroup(ManagedGroup):
         self.reserved = False
         self._memory_bytes = 0
         self._subscribers: dict[str, list[str]] = {}  # sorted member ids by topic
+        self._pacers: dict[str, Pacer] = {}
+        self._loaded_ms: int | None = None
 
     def load(self, records: Iterable[StoredRecord]) -> None:
+        self._loaded_ms = self.surroundings.clock.now_ms()
         for record_type, member_id, value in records:
             if record_type == _SUBSCRIPTION:
                 self._subscribe(member_id, Subscription.decode(value))
@@ -100,6 +104,12 @@ class ShareGroup(ManagedGroup):
 
     def memory_bytes(self) -> int:
         return self._memory_bytes
+
+    def pacer(self, topic: str) -> Pacer:
+        """That of the rate for one topic, or with "" that of the whole group."""
+        if topic not in self._pacers:
+            self._pacers[topic] = Pacer(self._loaded_ms)
+        return self._pacers[topic]
 
     def _setting(self, name: str) -> int:
         return GroupSettings(self.surroundings.image().group_configs.get(self.group_id), self.surroundings.settings).number(name)

@@ -1,0 +1,62 @@
+"""The limits of a share group, as brokers and clients spell them in its settings (docs/adr/0144). Pure.
+
+Each limit has two settings: the operator's, and one with the suffix `DECLARED`, which workers write. So a restart undoes nothing that an
+operator has chosen. Both are lists of entries, `VALUE` for all topics or `TOPIC:VALUE` for one.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+RATE = "share.rate.limit"
+KEY_CONCURRENCY = "share.key.concurrency"
+KEY_LATEST = "share.key.latest.enable"
+DECLARED = ".declared"
+LIMIT_SETTINGS = tuple(name + suffix for name in (RATE, KEY_CONCURRENCY, KEY_LATEST) for suffix in ("", DECLARED))
+UNLIMITED = "none"
+KEY_CONCURRENCY_MAX = 10_000
+RATE_PATTERN = r"([1-9][0-9]{0,8})/([1-9][0-9]{0,3})?([smhd])"
+RATE_EXAMPLES = "such as 10/s, 100/m, 5000/h, 1000/d or 5/10s"
+_UNIT_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+
+
+class Rate(NamedTuple):
+    """At most `jobs` begin in any period."""
+
+    jobs: int
+    period_ms: int
+
+
+class Entry(NamedTuple):
+    """One element of a setting. `topic`: "" if it is for all topics that have no entry of their own."""
+
+    topic: str
+    value: str
+
+    def __str__(self) -> str:
+        return f"{self.topic}:{self.value}" if self.topic else self.value
+
+
+def read_rate(text: str) -> Rate | None:
+    """None for a text that is no rate."""
+    found = re.fullmatch(RATE_PATTERN, text)
+    if found is None:
+        return None
+    jobs, units, unit = found.groups()
+    return Rate(int(jobs), int(units or 1) * _UNIT_MS[unit])
+
+
+def read_entries(setting: str) -> list[Entry]:
+    parts = (item.strip().rpartition(":") for item in setting.split(","))
+    return [Entry(topic, value) for topic, _, value in parts if value]
+
+
+def entry_for(topic: str, *settings: str) -> Entry | None:
+    """The entry that holds for a topic. The first setting that has one decides, and in it the last entry."""
+    for setting in settings:
+        by_topic = {entry.topic: entry for entry in read_entries(setting)}
+        entry = by_topic.get(topic) or by_topic.get("")
+        if entry is not None:
+            return entry
+    return None

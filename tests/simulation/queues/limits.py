@@ -1,0 +1,126 @@
+"""The workload `limits`: the workload `queues` with one busy key among quiet ones, under each rule for keys, and mostly with a rate."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from zlib import crc32
+
+from broker.shares.pace import ANSWER_MS_MAX
+from chronik._kafka.limits import KEY_CONCURRENCY, KEY_LATEST, RATE
+from tests.simulation.invariants import Broken
+from tests.simulation.queues.cluster import GROUP
+from tests.simulation.queues.members import Deliveries
+from tests.simulation.queues.order import OrderedCluster
+from tests.simulation.queues.wire import Wire, group_settings
+from tests.simulation.scheduler import SECOND_US
+
+KEYS = 4
+PLACES = 2
+JOBS_PER_S = 12
+SPAN_S = 4
+JOBS_IN_SPAN = JOBS_PER_S * (SPAN_S + (ANSWER_MS_MAX + 200) / 1000) + 1
+"""A grant may arrive late, and be used a little later still."""
+PASSES_MAX = 4 * KEYS * PLACES
+"""New records of other keys that may pass one whose key has none out. It covers two rounds, and a lock whose response was lost."""
+RULES = ({KEY_CONCURRENCY: str(PLACES)}, {KEY_LATEST: "true"}, {"share.key.order.enable": "true"}, {})
+
+
+def _key_of(value):
+    """Three of four values have the key 0."""
+    return b"%d" % max(crc32(value) % (4 * KEYS - 4) - 3 * KEYS + 4, 0)
+
+
+class LimitedDeliveries(Deliveries):
+    """`keys`: of the offsets that were delivered. `passes`: by key, the new records of others since its last one, in the present term."""
+
+    def __init__(self, producer):
+        super().__init__(producer)
+        self.keys = {}
+        self.newest = {}
+        self.passes = Counter()
+        self.term = 0
+
+    def delivered(self, offset, value, member, term, now_us):
+        super().delivered(offset, value, member, term, now_us)
+        cluster, key = self.producer.cluster, _key_of(value)
+        is_new = offset not in self.keys
+        self.keys[offset] = key
+        cluster.count_for_rate(now_us)
+        if not cluster.rule:
+            return
+        name = f"{self.producer.history.name} offset {offset}"
+        out = sum(self.keys[one] == key and self.is_locked(one, term, now_us) for one in self.locks)
+        if out > (PLACES if KEY_CONCURRENCY in cluster.rule else 1):
+            raise Broken(f"TooManyOfKey: {name} is one of {out}")
+        cluster.counts["places_used"] += out == PLACES
+        if KEY_CONCURRENCY not in cluster.rule and offset < self.newest.get(key, 0):
+            raise Broken(f"KeyReordered: {name} after {self.newest[key]}")
+        self.newest[key] = max(offset, self.newest.get(key, 0))
+        if term != self.term:
+            self.term = term
+            self.passes.clear()
+        del self.passes[key]
+        if is_new:
+            self._count_pass(key, name)
+
+    def _count_pass(self, served, name):
+        busy = {key for offset, key in self.keys.items() if offset not in self.finished}
+        waiting = {_key_of(value) for offset, value in self.producer.history.acknowledged.items() if offset > self.newest.get(_key_of(value), -1)}
+        for key in waiting - busy - {served}:
+            self.passes[key] += 1
+            self.producer.cluster.counts["passed"] += 1
+            if self.passes[key] > PASSES_MAX:
+                raise Broken(f"KeyStarves: {name} passes key {key!r} again")
+
+
+class LimitedCluster(OrderedCluster):
+    """The seed chooses the rule for keys, and every fifth has no rate. The rate is lifted after the faults, so that the queues get empty."""
+
+    new_deliveries = LimitedDeliveries
+
+    def __init__(self, seed, **options):
+        self.rule = RULES[seed % len(RULES)]
+        self.has_rate = seed % 5 != 4
+        self.group_settings = GROUP | self.rule | ({RATE: f"{JOBS_PER_S}/s"} if self.has_rate else {})
+        self._begun_us = deque()
+        super().__init__(seed, **options)
+
+    def key_of(self, value):
+        return _key_of(value)
+
+    def count_for_rate(self, now_us):
+        if not self.has_rate or self.healing:
+            return
+        self._begun_us.append(now_us)
+        while self._begun_us[0] < now_us - SPAN_S * SECOND_US:
+            self._begun_us.popleft()
+        self.counts["rate_reached"] += len(self._begun_us) > 0.9 * JOBS_PER_S * SPAN_S
+        if len(self._begun_us) > JOBS_IN_SPAN:
+            raise Broken(f"RatePassed: {len(self._begun_us)} deliveries in {SPAN_S} s")
+
+    def _heal(self):
+        super()._heal()
+        self._lift_rate()
+
+    def _lift_rate(self):
+        limited = [one for one in self.nodes.values() if not one.serving or one.image.group_configs.get("g", {}).get(RATE) != "none"]
+        if limited:
+            self.scheduler.at(SECOND_US, self._lift_rate)
+        for process in [one for one in limited if one.serving][:1]:
+            Wire(process).send(group_settings("g", {RATE: "none"}), lambda _: None)
+
+    def jobs_among(self, values):
+        """With `latest`, only the newest value of each key must run."""
+        jobs = super().jobs_among(values)
+        return list({_key_of(value): (offset, value) for offset, value in jobs}.values()) if KEY_LATEST in self.rule else jobs
+
+    def check_records(self):
+        super().check_records()
+        self.scheduler.run_until(self.scheduler.now_us + SECOND_US)
+        for process in self.nodes.values():
+            context = process.member.shares.context
+            self.counts["replaced"] += context.counts["replaced"]
+            for queue in process.member.shares.table.queues():
+                held = [key for key in map(b"%d".__mod__, range(KEYS)) if queue.holders([key]) != [-1]]
+                if held:
+                    raise Broken(f"PlaceLeaked: keys {held} of {queue.partition.topic}-{queue.partition.index} in an empty queue")

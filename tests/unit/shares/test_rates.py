@@ -1,0 +1,168 @@
+"""A rate holds for all members and partitions of a group together."""
+
+from bisect import bisect_left
+from collections import Counter
+from random import Random
+
+import pytest
+
+from broker.coordinator.groups.share.pacing import Pacer
+from chronik._kafka.limits import KEY_CONCURRENCY, KEY_LATEST, RATE, Entry, Rate, entry_for, read_entries, read_rate
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
+from tests.examples import examples
+from tests.simulation.queues.wire import Wire, acquired, fetch_request
+from tests.unit.shares.bench import Bench
+from tests.unit.shares.test_key_limits import reasons
+from tests.unit.shares.test_order import ACCEPT, get, send
+
+LONG = {"max_wait_ms": 5000}
+
+
+def most_in_a_period(times, period_ms):
+    return max(bisect_left(times, time + period_ms) - place for place, time in enumerate(times))
+
+
+class Eager:
+    """A member that takes all it gets from one partition. It adds the time and partition of each job to `begun`."""
+
+    def __init__(self, bench, index, begun):
+        self.bench, self.index, self.begun, self.epoch = bench, index, begun, 0
+        leads = (one for one in bench.cluster.nodes.values() if one.member.replicas.get("jobs", index).leadership()[1])
+        self.wire = Wire(next(leads))
+        self.fetch([])
+
+    def fetch(self, offsets):
+        acks = [(offset, offset, ACCEPT) for offset in offsets]
+        self.wire.send(fetch_request(f"m{self.index}", self.epoch, self.bench.topic_id, [self.index], acks), self.answered)
+        self.epoch += 1
+
+    def answered(self, response):
+        offsets = [offset for topic in response.responses for part in topic.partitions for offset, _ in acquired(part)]
+        self.begun += [(self.bench.cluster.scheduler.now_us // 1000, self.index)] * len(offsets)
+        self.bench.cluster.scheduler.at(1000, lambda: self.fetch(offsets))
+
+
+@pytest.mark.parametrize("busy", [(0, 1, 2), (1,)])
+@pytest.mark.parametrize(("text", "seconds"), [("5/s", 12), ("300/s", 4), ("3/2s", 25)])
+def test_partitions_on_three_nodes_share_the_rate_and_use_it_up(text, seconds, busy):
+    bench = Bench({RATE: text}, partitions=3, nodes=3)
+    bench.beat("a")
+    for index in busy:
+        process = next(one for one in bench.cluster.nodes.values() if one.member.replicas.get("jobs", index).leadership()[1])
+        bench.process = process
+        bench.produce(2000, index=index)
+    begun = []
+    for index in range(3):
+        Eager(bench, index, begun)
+    bench.until(lambda: begun)
+    bench.wait(1000 * seconds)
+    rate = read_rate(text)
+    assert most_in_a_period([time for time, _ in begun], rate.period_ms) <= rate.jobs
+    assert len(begun) >= 0.95 * rate.jobs * 1000 * seconds / rate.period_ms
+    assert min(Counter(index for _, index in begun).values()) > 0.7 * len(begun) / len(busy)
+
+
+def test_a_slow_rate_is_ok_and_an_operator_can_change_it():
+    bench = Bench({RATE: "jobs:1/h"}, broker={"group.share.record.lock.duration.ms": "1000"})
+    send(bench, "abcde")
+    member = bench.join()
+    assert get(member) == [0]
+    assert get(member, (0, ACCEPT), **LONG) == []
+    for _ in range(2):
+        assert get(member, **LONG) == []
+        assert reasons(bench) == ("ok", [("rate_limit", 4)])
+    bench.configure({RATE: "jobs:1/s"})
+    assert get(member, **LONG) == [1]
+    bench.configure({RATE: "none"})
+    assert get(member, (1, ACCEPT)) == [2, 3, 4]
+
+
+def test_neither_idle_time_nor_a_restart_gives_a_burst():
+    bench = Bench({RATE: "1/10s"})
+    member = bench.join()
+    bench.wait(40_000)
+    send(bench, "abc")
+    assert get(member) == [0]
+    assert get(member, (0, ACCEPT)) == []
+    bench.restart()
+    member = bench.join()
+    assert get(member, **LONG) == []
+    assert get(member, max_wait_ms=8000) == [1]
+
+
+@pytest.mark.parametrize(("limit", "following"), [({KEY_CONCURRENCY: "5"}, 50), ({KEY_LATEST: "true"}, 51)])
+def test_the_next_job_is_chosen_when_the_rate_allows_it(limit, following):
+    bench = Bench({RATE: "1/3s"} | limit)
+    send(bench, "a" * 49 + "b")
+    member = bench.join()
+    (first,) = get(member)
+    assert get(member, (first, ACCEPT)) == []
+    send(bench, "cb")
+    got = [offset for _ in range(2) for offset in get(member, **LONG)]
+    assert following in got or get(member, **LONG) == [following]
+    assert (49 in got) == (KEY_LATEST not in limit)
+
+
+def test_a_topic_with_a_rate_is_not_passed_over_by_a_busy_one():
+    bench = Bench({RATE: "jobs:100/s"})
+    other_id = bench.create("mail")
+    bench.beat("a", topics=["jobs", "mail"])
+    send(bench, "a" * 10)
+    batch = build_batch([Record(0, bench.wall_ms, None, b"")] * 10)
+    bench.leader("mail")
+    assert not bench.result(lambda done: bench.partition("mail").append(memoryview(batch), -1, done)).error
+    wire, served = Wire(bench.process), Counter()
+    for epoch in range(8):
+        request = fetch_request("a", epoch, bench.topic_id, [0], max_records=1)
+        request.topics += fetch_request("a", epoch, other_id, [0]).topics
+        served.update(topic.topic_id for topic in bench.call(request, wire).responses if topic.partitions[0].acquired_records)
+        bench.wait(1000)  # the job takes longer than credit lasts
+    assert served[bench.topic_id] >= 3 and served[other_id] >= 3
+
+
+def test_jobs_that_wait_for_a_lost_coordinator_are_not_ok(monkeypatch):
+    monkeypatch.setattr("broker.shares.permits.coordinator_of", lambda *_: -1)
+    bench = Bench({RATE: "100/s"})
+    send(bench, "ab")
+    assert get(bench.join()) == []
+    assert reasons(bench) == ("warning", [("no_coordinator", 2)])
+
+
+@pytest.mark.parametrize("seed", range(examples(100)))
+def test_no_period_has_more_than_its_rate_however_partitions_ask(seed):
+    random = Random(seed)
+    rate = Rate(random.choice((1, 7, 100, 5000)), random.choice((1000, 60_000)))
+    pacer = Pacer(None)
+    now_ms, times = 0, []
+    for _ in range(1000):
+        now_ms += random.choice((0, 1, 20, rate.period_ms // 50, rate.period_ms if random.random() < 0.05 else 3))
+        wanted = random.choice((1, 10, 1000))
+        grant = pacer.ask(bytes([random.randrange(4)]), wanted, rate, now_ms)
+        assert 0 <= grant.jobs <= wanted and (grant.pause_ms > 0) == (grant.jobs < wanted)
+        times += [now_ms] * grant.jobs
+    assert most_in_a_period(times, rate.period_ms) <= rate.jobs
+    assert most_in_a_period(times, 1) <= 1 + 100 * rate.jobs / rate.period_ms
+
+
+def test_a_partition_that_always_asks_second_gets_its_turn():
+    pacer, rate = Pacer(None), Rate(1, 1000)
+    served = Counter()
+    for now_ms in range(0, 50_000, 5000):
+        for delay_ms, partition in enumerate((b"near", b"far")):
+            served[partition] += pacer.ask(partition, 1, rate, now_ms + delay_ms).jobs
+    assert served == {b"near": 5, b"far": 5}
+
+
+@pytest.mark.parametrize("seed", range(examples(50)))
+def test_entries_and_rates_are_read_as_they_were_written(seed):
+    random = Random(seed)
+    jobs, units = random.randint(1, 10**9 - 1), random.randint(1, 9999)
+    unit, unit_ms = random.choice([("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)])
+    assert (read_rate(f"{jobs}/{unit}"), read_rate(f"{jobs}/{units}{unit}")) == (Rate(jobs, unit_ms), Rate(jobs, units * unit_ms))
+    entries = [Entry(random.choice(["", "a", "a.b", "5"]), f"{number + 1}/s") for number in range(random.randrange(5))]
+    text = random.choice([",", ", "]).join(map(str, entries))
+    assert read_entries(text) == entries
+    fitting = [one for one in entries if one.topic == "a"] or [one for one in entries if not one.topic] or [None]
+    assert entry_for("a", text) == fitting[-1]
+    assert read_rate("".join(random.choices("0/s:x.- ", k=random.randrange(6)))) is None
