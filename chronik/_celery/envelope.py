@@ -18,6 +18,8 @@ from chronik._kafka.sharing import DELIVER_AT
 
 CLOCK_DIFFERENCE_MS = 2_000
 """For so long, a worker still waits for a task that the broker has found due."""
+KEY_HEADER = "chronik_key"
+"""The header of a task that becomes the key of its record, in place of its id."""
 
 
 @dataclass(slots=True)
@@ -59,7 +61,8 @@ def to_record(message: Envelope, now_ms: int, error: BaseException | None = None
     if message.is_task and isinstance(retries, int) and retries > 0:
         headers.update(retry_headers(error or Retry("the task has asked for another try"), retries))
     body = message.body.encode(message.content_encoding or "utf-8") if isinstance(message.body, str) else message.body
-    return Record(0, now_ms, task_id, body, [(name, value) for name, value in headers.items() if value is not None])
+    key = _bytes(message.headers.get(KEY_HEADER)) or task_id
+    return Record(0, now_ms, key, body, [(name, value) for name, value in headers.items() if value is not None])
 
 
 def from_record(record: Record, queue: str) -> Envelope:

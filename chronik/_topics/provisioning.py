@@ -9,6 +9,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
 from chronik._kafka.client.queues.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
 from chronik._kafka.client.queues.provisioning import UNREAD, request_topic
+from chronik._topics.limits import Limits, declare_limits
 
 log = logging.getLogger("chronik")
 
@@ -30,18 +31,20 @@ class GroupPlan(NamedTuple):
     name: str
     attempts: int | None
     is_ordered: bool
+    limits: Limits = Limits()
 
 
 def create_topic(client: Client, name: str) -> None:
     request_topic(client, name, -1, UNREAD)
 
 
-def ensure_group(plan: GroupPlan, client: Client) -> int:
+def ensure_group(plan: GroupPlan, topic: str, client: Client) -> int:
     """Returns its limit of deliveries. It never takes away what another handler of the group may need. Raises ClientError."""
     group = GroupSetup(client, plan.name)
     if not group.knows(_ORDER):
         raise UnsupportedApiError("handlers need brokers of Chronik 0.5.0 or later")
     group.ensure_dead_letters()
+    declare_limits(group, topic, plan.limits)
     changes = _changes(group, plan)
     try:
         group.apply(changes)

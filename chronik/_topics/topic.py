@@ -19,6 +19,7 @@ from chronik._topics import handlers, tracing
 from chronik._topics.errors import InvalidValueError, SendError, translated
 from chronik._topics.handlers import Decorator, Function, Handler
 from chronik._topics.ids import Id, chosen_id, new_id
+from chronik._topics.limits import Limits
 from chronik._topics.link import Destination, Link, link_to
 from chronik._topics.outbox.tables import NewRow
 from chronik._topics.outbox.using import ainsert, insert
@@ -82,6 +83,7 @@ class Topic(Generic[T]):
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
+        debounce: float | timedelta | None = None,
         using: object = None,
     ) -> None:
         """Store a value. It returns when a majority of the replicas has the value on disk.
@@ -94,6 +96,8 @@ class Topic(Generic[T]):
             headers: names with str or bytes.
             delay: handlers get the value only after so many seconds, or after this timedelta.
             at: handlers get the value only at this time, which needs a time zone.
+            debounce: handlers get the value at the end of the current window of so many seconds. So one with `latest=True` runs once for all
+                values of the key in that window.
             using: your connection or session of a database. The value is then only inserted into its outbox, inside your transaction. After
                 the commit, the relay `chronik outbox` sends it to the relay's cluster.
 
@@ -102,12 +106,12 @@ class Topic(Generic[T]):
             SendError: the cluster has refused the value, or has not confirmed it within the timeout.
         """
         if using is not None:
-            insert(using, self._rows([self._record(None, value, key, id, _headers(headers, delay, at))]))
+            insert(using, self._rows([self._record(None, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))]))
             return
         link = link_to(self._destination)
         self._register(link)
         with tracing.sending(self.name):
-            write(link.producer, self.name, [self._record(link, value, key, id, _headers(headers, delay, at))])
+            write(link.producer, self.name, [self._record(link, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))])
 
     async def asend(
         self,
@@ -118,17 +122,20 @@ class Topic(Generic[T]):
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
+        debounce: float | timedelta | None = None,
         using: object = None,
     ) -> None:
         """`send` for coroutines. If it is cancelled, the value may be stored nevertheless."""
         if using is not None:
-            await ainsert(using, self._rows([self._record(None, value, key, id, _headers(headers, delay, at))]))
+            await ainsert(using, self._rows([self._record(None, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))]))
             return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
         with tracing.sending(self.name):
-            await loop_sender(link.producer).write_one(self.name, self._record(link, value, key, id, _headers(headers, delay, at)))
+            await loop_sender(link.producer).write_one(
+                self.name, self._record(link, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))
+            )
 
     def send_many(
         self,
@@ -139,6 +146,7 @@ class Topic(Generic[T]):
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
+        debounce: float | timedelta | None = None,
         using: object = None,
     ) -> None:
         """Store any number of values, much faster than one by one. It is no transaction: an error says how many were stored before it.
@@ -149,13 +157,13 @@ class Topic(Generic[T]):
             id: a function that returns the id of a value. The other arguments are those of `send`.
         """
         if using is not None:
-            for _, records in self._portions(None, values, key, id, _headers(headers, delay, at)):
+            for _, records in self._portions(None, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
                 insert(using, self._rows(records))
             return
         link = link_to(self._destination)
         self._register(link)
         with tracing.sending(self.name):
-            for sent, records in self._portions(link, values, key, id, _headers(headers, delay, at)):
+            for sent, records in self._portions(link, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
                 write(link.producer, self.name, records, sent)
 
     async def asend_many(
@@ -167,18 +175,19 @@ class Topic(Generic[T]):
         headers: Headers | None = None,
         delay: float | timedelta | None = None,
         at: datetime | None = None,
+        debounce: float | timedelta | None = None,
         using: object = None,
     ) -> None:
         """`send_many` for coroutines."""
         if using is not None:
-            for _, records in self._portions(None, values, key, id, _headers(headers, delay, at)):
+            for _, records in self._portions(None, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
                 await ainsert(using, self._rows(records))
             return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
         with tracing.sending(self.name):
-            for sent, records in self._portions(link, values, key, id, _headers(headers, delay, at)):
+            for sent, records in self._portions(link, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
                 await loop_sender(link.producer).write(self.name, records, sent)
 
     def handler(
@@ -187,6 +196,9 @@ class Topic(Generic[T]):
         group: str,
         concurrency: int = 10,
         ordered: bool = False,
+        per_key: int | None = None,
+        latest: bool = False,
+        rate: str | None = None,
         attempts: int | None = 10,
         backoff: float | timedelta = 1,
         max_backoff: float | timedelta | None = None,
@@ -201,6 +213,9 @@ class Topic(Generic[T]):
             group: each group gets all values, and the processes of one group share them.
             concurrency: how many values one process handles at once.
             ordered: begin a value only when the earlier ones with its key are done or dead.
+            per_key: how many values of one key run at once, in all processes together. Keys take turns, as with `ordered` and `latest`.
+            latest: run one value of a key at a time, and of those that wait only the newest. The older ones are finished unhandled.
+            rate: how many calls begin in a time, in all processes together, such as `"100/m"`. The units are s, m, h and d.
             attempts: how many calls of a value may fail, up to 4,000. With None, it is tried for ever.
             backoff: the wait after the first failure, in seconds or as a timedelta. It doubles after each further one, and varies by a quarter.
             max_backoff: the longest wait. By default 15 minutes, or `backoff` if that is longer.
@@ -210,7 +225,9 @@ class Topic(Generic[T]):
         _check_count(concurrency, "concurrency", CONCURRENCY_MAX)
         if attempts is not None:
             _check_count(attempts, "attempts", handlers.ATTEMPTS_MAX)
-        plan = GroupPlan(group, attempts, ordered)
+        limits = Limits(rate, per_key, latest)
+        limits.check(ordered)
+        plan = GroupPlan(group, attempts, ordered, limits)
         backoff_s = seconds_of(backoff, "backoff")
         backoff_s_max = max(backoff_s, handlers.BACKOFF_S_MAX) if max_backoff is None else seconds_of(max_backoff, "max_backoff")
         timeout_s = None if timeout is None else seconds_of(timeout, "timeout")
@@ -283,14 +300,23 @@ class Topic(Generic[T]):
             yield sent, records
 
 
-def _headers(given: Headers | None, delay: float | timedelta | None, at: datetime | None) -> Sequence[tuple[str, bytes]]:
+def _due_time(delay: float | timedelta | None, at: datetime | None, debounce: float | timedelta | None, key: object) -> datetime | None:
+    if delay is None and debounce is None:
+        return at
+    if at is not None or (delay is not None and debounce is not None):
+        raise ValueError("give either delay or at or debounce")
+    if delay is not None:
+        return datetime.fromtimestamp(wall_time() + seconds_of(delay, "delay"), UTC)
+    if key is None:
+        raise ValueError("debounce needs a key, because a value replaces only those with the same key")
+    window_s = seconds_of(debounce or 0, "debounce")
+    return datetime.fromtimestamp((wall_time() // window_s + 1) * window_s, UTC) if window_s else None
+
+
+def _headers(given: Headers | None, at: datetime | None) -> Sequence[tuple[str, bytes]]:
     headers: dict[str, str | bytes] = {**(given or {}), **tracing.current_headers()}
     headers.pop(RESENT_FOR, None)  # from a record whose headers are passed on; it would hide the new value from other groups
     headers.pop(ID_HEADER, None)  # likewise; the new value would count as a repeat
-    if delay is not None and at is not None:
-        raise ValueError("give either delay or at")
-    if delay is not None:
-        at = datetime.fromtimestamp(wall_time() + seconds_of(delay, "delay"), UTC)
     if at is not None:
         time_ms_of(at, "at")
         headers[DELIVER_AT] = at.astimezone(UTC).isoformat()

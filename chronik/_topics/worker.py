@@ -139,7 +139,8 @@ class Worker:
     def description(self) -> str:
         handler = self.handler
         order = ", in the order of each key" if handler.group.is_ordered else ""
-        limits = f"concurrency {handler.concurrency}, attempts {handler.group.attempts or 'unlimited'}{order}"
+        declared = "".join(f", {name} {value}" for name, value in handler.group.limits._asdict().items() if value)
+        limits = f"concurrency {handler.concurrency}, attempts {handler.group.attempts or 'unlimited'}{order}{declared}"
         return f"{handler.name} handles topic {handler.topic} in group {handler.group.name} at {self.link.name}: {limits}"
 
     async def prepare(self) -> None:
@@ -212,7 +213,7 @@ class Worker:
         create_topic(client, name)
 
     def _ensure_group(self, client: Client) -> None:
-        self._delivery_limit = ensure_group(self.handler.group, client)
+        self._delivery_limit = ensure_group(self.handler.group, self.handler.topic, client)
 
     def _prepare(self) -> None:
         try:
@@ -259,11 +260,9 @@ class Worker:
     def _tick(self, consumer: ShareConsumer, set_s: float) -> None:
         """Runs while there are calls. It fits the prefetch, and enforces the timeout without a timer for each call. `set_s`: of its own timer."""
         now_s = monotonic()
-        handler = self.handler
         for call in [call for call, task in self._calls.items() if task.done()]:  # cancelled before its first step
             self._give_back(consumer, call)
             del self._calls[call]
-        ahead_max = max(ORDERED_JOBS_MAX - handler.concurrency, 0) if handler.group.is_ordered else AHEAD_MAX
         recent = self.finished - self._finished_before
         self._finished_before = self.finished
         self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, now_s) if recent or self._calls else None
@@ -271,7 +270,15 @@ class Worker:
         self.timeouts.enforce(consumer, now_s)
         usable_places = self._places - len(self.timeouts.stuck)
         if not self._is_stopping:
-            consumer.limit(usable_places + min(recent, ahead_max))
+            consumer.limit(usable_places + min(recent, self._ahead_max))
+
+    @property
+    def _ahead_max(self) -> int:
+        """Jobs that were fetched ahead could begin together, faster than the rate, or when a newer value has come."""
+        group = self.handler.group
+        if group.limits.rate or group.limits.latest:
+            return 0
+        return max(ORDERED_JOBS_MAX - self.handler.concurrency, 0) if group.is_ordered else AHEAD_MAX
 
     @property
     def is_blocked(self) -> bool:

@@ -25,6 +25,7 @@ from chronik._topics.errors import translated
 from chronik._topics.failures import Decision, Outcome
 from chronik._topics.handlers import Handler, handlers_of
 from chronik._topics.hooks import inside_lifespans
+from chronik._topics.provisioning import ensure_group
 from chronik._topics.record import due_time
 from chronik._topics.running import working
 from chronik._topics.schedules.declaring import rules
@@ -74,7 +75,7 @@ class _Delays:
 
 
 class _TestWorker(Worker):
-    """Notes each failure, and skips the backoff.
+    """Notes each failure, and skips the backoff and the rate.
 
     `postponed`: the jobs that have raised Retry, or would fail for ever. It keeps them until it stops, so the next run gets them again.
     """
@@ -86,6 +87,10 @@ class _TestWorker(Worker):
         self.delays = _Delays(handler, due_within_s)
         self.postponed: dict[Job, Decision] = {}
         self._failures = failures
+
+    def _ensure_group(self, client: Client) -> None:
+        plan = self.handler.group
+        self._delivery_limit = ensure_group(plan._replace(limits=plan.limits._replace(rate=None)), self.handler.topic, client)
 
     def _prepare(self) -> None:
         super()._prepare()

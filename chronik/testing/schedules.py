@@ -28,7 +28,7 @@ def add_tick(function: object, timeout_s: float) -> datetime:
     rule = rules[handler]
     with translated(), link_to(handler.destination).client() as client, Store(client, handler.topic) as store:
         ensure_topic(client, handler.topic, create_topic)
-        ensure_group(handler.group, client)
+        ensure_group(handler.group, handler.topic, client)
         goal = f"the last run of {handler.name} did not end"
         waiting = Waiting(partial(_maybe_tick, store, rule), timeout_s, goal, lambda: "call kafka.run after each tick")
         state = waiting.block("tick")

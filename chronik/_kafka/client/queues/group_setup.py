@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
@@ -34,6 +34,10 @@ class GroupSetup:
         self._client = client
         self._group = group
         self._rows = {row["name"]: row for row in topics.settings(client, "group", group)}
+
+    @property
+    def name(self) -> str:
+        return self._group
 
     def knows(self, name: str) -> bool:
         return name in self._rows
@@ -72,14 +76,26 @@ class GroupSetup:
 
     def apply(self, changes: dict[str, str]) -> None:
         """If the user lacks the right, the error has the command for an operator."""
-        if not changes:
-            return
+        if changes:
+            self._change(changes, topics.SET, result=changes)
+
+    def replace_items(self, name: str, old: Sequence[str], new: Sequence[str]) -> None:
+        """Change a list, and keep the items that others add meanwhile. The new ones come first, so that no moment is without any."""
+        kept = [item for item in self.value(name).split(",") if item and item not in old]
+        result = {name: ",".join([*kept, *new])}
+        if new:
+            self._change({name: ",".join(new)}, topics.APPEND, result)
+        outdated = [item for item in old if item not in new]
+        if outdated:
+            self._change({name: ",".join(outdated)}, topics.SUBTRACT, result)
+
+    def _change(self, changes: Mapping[str, str], operation: int, result: Mapping[str, str]) -> None:
         try:
-            topics.change_settings(self._client, "group", self._group, changes)
+            topics.change_settings(self._client, "group", self._group, changes, operation=operation)
         except RefusedError as error:
             if error.code not in DENIED:
                 raise
-            advice = f"allow ALTER_CONFIGS on the group, or run `{self.command(changes)}`"
+            advice = f"allow ALTER_CONFIGS on the group, or run `{self.command(result)}`"
             raise RefusedError(f"settings of group {self._group}", error.code, advice) from None
 
     def command(self, changes: Mapping[str, str]) -> str:

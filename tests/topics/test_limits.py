@@ -1,0 +1,130 @@
+"""Handlers with `rate`, `per_key` and `latest`, and sends with `debounce`."""
+
+import asyncio
+import time
+from collections import Counter
+from contextlib import AsyncExitStack
+from datetime import UTC, datetime
+
+import pytest
+
+import chronik
+from chronik._kafka.limits import DECLARED, KEY_LATEST, RATE
+from chronik._topics import handlers
+from tests.topics.support import PATIENCE_S, settings
+
+calls = chronik.Topic("calls", int)
+edits = chronik.Topic("edits", int)
+
+
+def ignore(value):
+    pass
+
+
+async def start_and_stop(topic, **limits):
+    handlers.declared.clear()
+    topic.handler(group="crm", **limits)(ignore)
+    async with chronik.running():
+        pass
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"rate": 100}, "such as 10/s"),
+        ({"rate": "100/minute"}, "such as 10/s"),
+        ({"rate": "0.5/s"}, "whole numbers"),
+        ({"per_key": 0}, "from 1 to"),
+        ({"per_key": True}, "from 1 to"),
+        ({"per_key": 2, "ordered": True}, "ordered=True runs one value"),
+        ({"per_key": 2, "latest": True}, "latest=True runs one value"),
+    ],
+)
+def test_limits_that_make_no_sense_are_refused_when_they_are_declared(arguments, message):
+    with pytest.raises(ValueError, match=message):
+        calls.handler(group="crm", **arguments)
+
+
+@pytest.mark.parametrize(("arguments", "message"), [({}, "needs a key"), ({"key": 1, "delay": 1}, "either delay or at or debounce")])
+def test_a_debounce_that_makes_no_sense_is_refused(arguments, message):
+    with pytest.raises(ValueError, match=message):
+        edits.send(1, debounce=30, **arguments)
+
+
+@pytest.mark.asyncio
+async def test_two_workers_keep_the_rate_and_the_places_and_a_quiet_key_has_its_turn(kafka):
+    begun, running, most = [], Counter(), Counter()
+
+    @calls.handler(group="crm", rate="20/s", per_key=2, concurrency=20)
+    async def call(value, record):
+        begun.append(record.key)
+        running[record.key] += 1
+        most[record.key] = max(most[record.key], running[record.key])
+        await asyncio.sleep(0.3 if record.key == "busy" else 0)
+        running[record.key] -= 1
+
+    await calls.asend_many(range(2000), key="busy")
+    await calls.asend_many(range(30), key="quiet")
+    start_s = time.monotonic()
+    async with AsyncExitStack() as stack:
+        for _ in range(2):
+            await stack.enter_async_context(chronik.running())
+        await kafka.async_wait_for(lambda: begun.count("quiet") == 30, PATIENCE_S)
+    assert len(begun) <= 20 * (time.monotonic() - start_s) + 3
+    assert most["busy"] <= 2 and begun.count("busy") < 200
+
+
+def test_a_test_does_not_wait_for_the_rate(kafka):
+    seen = []
+    calls.handler(group="crm", rate="1/h")(seen.append)
+    calls.send_many(range(5))
+    kafka.run()
+    assert sorted(seen) == [0, 1, 2, 3, 4]
+
+
+def test_latest_runs_the_newest_value_and_leaves_the_other_topics_of_its_group_alone(kafka):
+    indexed, called = [], []
+
+    @edits.handler(group="crm", latest=True)
+    def index(value):
+        indexed.append(value)
+        if value == 99:
+            edits.send_many([100, 101], key="page")
+
+    calls.handler(group="crm")(called.append)
+    edits.send_many(range(100), key="page")
+    calls.send_many(range(100), key="page")
+    kafka.run()
+    assert (indexed, len(called)) == ([99, 101], 100)
+
+
+def test_debounced_values_wait_for_the_end_of_their_window_and_run_once(kafka, monkeypatch):
+    indexed = []
+    edits.handler(group="search", latest=True)(indexed.append)
+    hour = datetime.fromtimestamp((time.time() // 3600 + 2) * 3600, UTC)
+    for value in range(3):
+        with monkeypatch.context() as patch:
+            patch.setattr("chronik._topics.topic.wall_time", lambda value=value: hour.timestamp() - 3600 + 1000 * value)
+            edits.send(value, key="page", debounce=3600)
+    assert {record.headers["chronik.deliver.at"] for record in edits.read()} == {hour.isoformat()}
+    kafka.run()
+    assert indexed == []
+    kafka.run(due_within=7200)
+    assert indexed == [2]
+
+
+@pytest.mark.asyncio
+async def test_the_last_version_that_starts_declares_the_limits_and_an_operator_overrules_it(kafka, caplog):
+    async def declared(name):
+        return (await asyncio.to_thread(settings, kafka, "group", "crm"))[name + DECLARED]
+
+    await start_and_stop(calls, rate="10/s", latest=True)
+    await start_and_stop(edits, rate="5/s")
+    assert (await declared(RATE), await declared(KEY_LATEST)) == ("calls:10/s,edits:5/s", "calls:true")
+    await asyncio.to_thread(kafka.configure_group, "crm", {RATE: "calls:1/s"})
+    await start_and_stop(calls, rate="20/s")
+    assert (await declared(RATE), await declared(KEY_LATEST)) == ("edits:5/s,calls:20/s", "")
+    assert (await asyncio.to_thread(settings, kafka, "group", "crm"))[RATE] == "calls:1/s"
+    assert "share.rate.limit=calls:1/s from an operator" in caplog.text
+    await start_and_stop(calls)
+    assert await declared(RATE) == "edits:5/s"
