@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from copy import copy
 
 from chronik._kafka.jobs import KEY_BYTES_MAX, short_key
 from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
@@ -52,6 +53,21 @@ class OpenBatch:
         if self._has_gaps:
             count = bisect_right(range(count), first, key=lambda step: offsets[place + step] - step)
         return self._records[positions[place] : positions[place + count]], count
+
+    def part(self, first: int, bytes_max: int) -> OpenBatch | None:
+        """A copy with the records from `first` on that fit into `bytes_max`. None if not even one does."""
+        place = bisect_left(self.offsets, first)
+        start = self._positions[place]
+        stop = bisect_right(self._positions, start + bytes_max) - 1
+        if stop == place:
+            return None
+        part = copy(self)
+        part._data = self._data[start : self._positions[stop]]
+        part._records = memoryview(part._data)
+        part._positions = array("I", map(start.__rsub__, self._positions[place : stop + 1]))
+        part.offsets = self.offsets[place:stop]
+        part.size_bytes = len(part._data) + 12 * (stop - place)
+        return part
 
     def keys(self, first: int, stop: int) -> list[bytes | None]:
         """The key at each offset; None without a record. Raises IndexError or ValueError if a record is malformed."""

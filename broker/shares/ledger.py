@@ -470,16 +470,6 @@ class Ledger:
         self._changed[run.first] = run
         self.waiting.put(run)
 
-    def nearby_ready(self, gap: int) -> Run:
-        """The offsets from the first ready run to the last one that follows without `gap` other records in between."""
-        first, *others = sorted(self._ready)
-        stop = self.runs[first].stop
-        for offset in others:
-            if offset - stop > gap:
-                break
-            stop = self.runs[offset].stop
-        return Run(first, stop)
-
 
 def spans_of(offsets: Sequence[int]) -> Iterator[tuple[int, int]]:
     """First and stop of each series of consecutive offsets."""

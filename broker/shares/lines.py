@@ -135,7 +135,7 @@ class Lines:
     def take_turns(self, wanted: int) -> list[int]:
         """Give a place to the next records. Returns them in the order of their offsets."""
         going: list[int] = []
-        while len(going) < wanted and (line := self.rounds.pop()) is not None:
+        while len(going) < wanted and (line := self.rounds.pop(wanted, self._places)) is not None:
             if line.offsets and line.room > 0:  # either may have changed since it was listed
                 offset = line.pop()
                 going.append(offset)

@@ -31,6 +31,8 @@ LARGE_BYTES = 2 * READ_BYTES_MAX
 READ_COST = 250
 """Of starting a read, in the steps that a queue may take in one turn of the event loop."""
 NEARBY_BYTES = 64 << 10
+TURNS_READ = 32
+"""Where keys take turns, a read is so many times as long as the records that it is for. It then serves their next turns, too."""
 POSTPONED_MS = 500
 
 
@@ -105,11 +107,38 @@ class Loader:
                 return window if window.place_of(offset) in window.opened else self._clips.find(offset) or window
         return self._clips.find(offset)
 
-    def maybe_clip(self, window: Window, offset: int, keys: int) -> None:
-        """Keep the records from `offset` on when their window goes. `keys`: how many others need the same."""
-        if offset < window.stop and self._clips.find(offset) is None:
-            self._clips.add(window, offset, keys, self.is_lean())
-            self._count()
+    def prepare(self, spans: list[tuple[int, int]], keys: int) -> int:
+        """A step towards having the first record of each span open in memory, with a clip for the next turns of its key.
+
+        It removes the spans that are done. Returns its cost, or 0 if the caller must wait for `loaded`. `keys`: how many take turns.
+        """
+        offset = spans[0][0]
+        window = self.find(offset)
+        if window is None and offset >= self._partition.log_start_offset:
+            if self.busy or self.error:
+                return 0
+            self.read_old(self._nearby(spans), TURNS_READ)
+            return READ_COST
+        if window is not None and window.next_offset(offset) == offset:
+            place = window.place_of(offset)
+            if place not in window.opened and window.stops[place] - window.firsts[place] > 1:
+                return self.open(window, place)
+            if self._clips.find(offset) is None:
+                self._clips.add(window, offset, keys, self.is_lean())
+                self._count()
+        del spans[0]
+        return 1
+
+    def _nearby(self, spans: list[tuple[int, int]]) -> Run:
+        """The first spans, as long as the records between them are cheaper to read along than to skip with a further read."""
+        partition = self._partition
+        first, stop = spans[0]
+        gap = NEARBY_BYTES * (partition.high_watermark - first) // max(partition.available_bytes(first), 1)
+        for next_first, next_stop in spans:
+            if next_first - stop > gap:
+                break
+            stop = next_stop
+        return Run(first, stop)
 
     def has_large_window(self, offset: int) -> bool:
         window = self.find(offset)
@@ -127,11 +156,6 @@ class Loader:
         size = self._partition.available_bytes(run.first) - self._partition.available_bytes(run.stop)
         self._read(run.first, times * size, False, self._keep_old)
 
-    def nearby_records(self, offset: int) -> int:
-        """About so many records are cheaper to read along than to skip with a further read."""
-        partition = self._partition
-        return NEARBY_BYTES * (partition.high_watermark - offset) // max(partition.available_bytes(offset), 1)
-
     def open(self, window: Window, place: int) -> int:
         """Add a batch to `window.opened`. Returns the cost, or 0 if the caller must wait for `loaded`."""
         if self.busy:
@@ -141,6 +165,7 @@ class Loader:
         if not codec and count <= INLINE_RECORDS_MAX and len(batch) <= READ_BYTES_MAX:
             job.run()
             window.keep(place, job.result)
+            self._clips.count(window)
             self._count()
             return 1 + count // 20
 
@@ -151,6 +176,7 @@ class Loader:
                 self._end_after(POSTPONED_MS)
                 return
             window.keep(place, job.result)
+            self._clips.count(window)
             self._end()
 
         self.busy = True

@@ -20,6 +20,7 @@ from broker.shares.keys import KEYS_PER_COST, KEYS_PER_STEP, KeyReader
 from broker.shares.ledger import RUNS_PER_STEP, Ledger, spans_of
 from broker.shares.limits import KeyRule
 from broker.shares.lines import Lines, Longest, NewestLines
+from broker.shares.loading import Loader
 from chronik._kafka.errors import ErrorCode
 
 WAITING_MAX = 2_000_000
@@ -43,6 +44,7 @@ class Services(NamedTuple):
     """
 
     keys: KeyReader
+    loader: Loader
     write: Callable[[Callable[[ErrorCode], None] | None], None]
     wake: Callable[[], None]
     admit: Callable[[bool], int | None]
@@ -56,6 +58,7 @@ class KeyOrder:
     `_scanned`: below it, each record that takes part in the turns is known to the lines.
     `_intruders`: locked records whose keys are not read yet, in ascending order. Nothing is delivered before they are.
     `_turns`: records that have got their place and are not ready yet. `_replaced`: spans of records that are to be finished before.
+    `_unloaded`: spans of ready records that may not be in memory. The response would end at the first that is not.
     `_barriers`: commits that must end before anything becomes ready.
     """
 
@@ -71,6 +74,7 @@ class KeyOrder:
         self._intruders: list[int] = []
         self._turns: list[int] = []
         self._replaced: list[tuple[int, int]] = []
+        self._unloaded: list[tuple[int, int]] = []
         self._barriers = 0
         self._is_gathering = False
         self._look_cost = 0
@@ -172,6 +176,8 @@ class KeyOrder:
     def _step(self, wall_ms: int, wanted: int) -> int | None:
         if self._intruders:
             return self._read_intruders()
+        if self._unloaded:
+            return self._queue.loader.prepare(self._unloaded, self.lines.key_count)
         if not self._is_gathering:
             return None
         if self._replaced:
@@ -302,6 +308,7 @@ class KeyOrder:
     def _wake_turns(self) -> int:
         going = self._turns
         self._turns = []
+        self._unloaded = list(spans_of(going))
         self._is_gathering = False
         place = 0
         while place < len(going):

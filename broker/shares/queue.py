@@ -40,8 +40,6 @@ IDLE_MS = 2_000
 RUNS_PER_TURN = 1_000
 LOOK_AHEAD_RECORDS = 1_000
 """While no member asks, the leader reads on until it knows so many due records. So delayed ones do not count as due."""
-TURNS_READ = 32
-"""Where keys take turns, a read is so many times as long as the records that are ready. It then serves their next turns, too."""
 PASSED_RUNS_MAX = 20_000
 """New records pass at most so many ready retries. Only with an order can there be as many."""
 
@@ -190,7 +188,7 @@ class Queue:
         loader.keeps_order = True
         loader.drop()  # a batch in them may count as unreadable only because the node was busy
         keys = KeyReader(self.group, self.partition, self._context, loader)
-        services = Services(keys, partial(owner.write, self.group), owner.waiters.wake, self._admit_for_order)
+        services = Services(keys, loader, partial(owner.write, self.group), owner.waiters.wake, self._admit_for_order)
         self._order = KeyOrder(self.group, rule, self.partition, self._context, self.ledger, services)
 
     def _admit_for_order(self, is_needed: bool) -> int | None:
@@ -299,7 +297,7 @@ class Queue:
             return self._hand_out(run, window, demand, delivery, settings)
         if loader.busy or loader.error:
             return 0
-        loader.read_old(run if order is None else ledger.nearby_ready(loader.nearby_records(run.first)), 1 if order is None else TURNS_READ)
+        loader.read_old(run)
         return READ_COST
 
     def _admit(self, settings: ShareSettings, parks: bool = False) -> int:
@@ -413,8 +411,6 @@ class Queue:
         demand.taken += stop - first
         if self._pace is not None:
             self._pace.spend(stop - first)
-        if self._order is not None:
-            self._loader.maybe_clip(window, stop, self._order.lines.key_count)
         return 1
 
     # Locks from an earlier leader or connection

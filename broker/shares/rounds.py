@@ -1,7 +1,8 @@
 """The lines of a queue's keys, and the rounds in which they take turns (docs/adr/0126). Pure.
 
-A round gives each line at least one turn, in the order of their first offsets. So no key waits for the backlog of another. Among many keys, a
-strict rotation would scatter each response over the log. There, the lines with the oldest records get a few turns in a round.
+A round gives each line at least one turn, in the order of their first offsets. So no key waits for the backlog of another. But a strict rotation
+would scatter a large response over the log. So a line can get a few turns in a round: each line if responses are large, and those with the oldest
+records if there are many lines.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from itertools import chain, filterfalse
 
-LINES_PER_TURN = 100
 TURNS_MAX = 8
-"""In a round, a line gets at most one turn for each `LINES_PER_TURN` lines, and never more than this."""
+"""Of a line in a round."""
+LINES_PER_TURN, RECORDS_PER_TURN = 100, 16
+"""So many lines in a round, or records in a response, allow one more."""
 
 
 class Line:
@@ -112,11 +114,12 @@ class Rounds:
         else:
             heappush(self._present, (line.first, line))
 
-    def pop(self) -> Line | None:
+    def pop(self, wanted: int, places: int) -> Line | None:
+        """`wanted`: the records for the response. `places`: how many of them one key may have."""
         if not self._present:
             if not self._next:
                 return None
-            self._begin()
+            self._begin(min(max(wanted // RECORDS_PER_TURN, 1), places, TURNS_MAX))
         line = heappop(self._present)[1]
         line.is_listed = False
         line.turns = line.turns + 1 if line.round == self._number else 1
@@ -126,14 +129,14 @@ class Rounds:
             self._close()
         return line
 
-    def _begin(self) -> None:
+    def _begin(self, turns_of_each: int) -> None:
         self._present = self._next
         self._next = []
         heapify(self._present)
         count = len(self._present)
         self._number += 1
-        self._turns_max = min(max(count // LINES_PER_TURN, 1), TURNS_MAX)
-        self._open_turns = max(count * self._turns_max // 2, count)
+        self._turns_max = min(max(count // LINES_PER_TURN, turns_of_each), TURNS_MAX)
+        self._open_turns = max(count * self._turns_max // 2, count * turns_of_each)
 
     def _close(self) -> None:
         self._next += [entry for entry in self._present if entry[1].round == self._number]

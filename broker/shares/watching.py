@@ -8,7 +8,7 @@ from broker.coordinator.groups.lag import LagStatus
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.metadata.image import TopicImage
 from broker.shares.jobs import Position
-from chronik._kafka.sharing import Obstacle
+from chronik._kafka.sharing import SCHEDULE_PREFIX, Obstacle
 
 
 class Stillness:
@@ -42,7 +42,9 @@ def judge(position: Position, group: ShareGroup | None, topic: TopicImage, is_pa
     waiting = work - (jobs.locked if jobs else 0)
     if is_paused:
         return Judgement(LagStatus.PAUSED, Obstacle.PAUSED, waiting) if waiting > 0 else Judgement(LagStatus.PAUSED)
-    if work > 0 and not _has_readers(position, group, topic):
+    is_schedule = group is not None and group.group_id == topic.name and topic.name.startswith(SCHEDULE_PREFIX)
+    needs_readers = work > 0 or is_schedule  # only its members add the jobs of a schedule
+    if needs_readers and not _has_readers(position, group, topic):
         return Judgement(LagStatus.STOPPED, _why_no_readers(group, topic), work)
     is_paced = waiting > 0 and position.obstacle == Obstacle.RATE_LIMIT
     if waiting > 0 and position.obstacle and not is_paced:

@@ -13,7 +13,6 @@ from broker.partition.api import ReadResult
 from broker.partition.runs import Run
 from broker.shares.cutting import OpenBatch
 from chronik._kafka.dead_letters import TICKET_HEADER, Copy, copy_of
-from chronik._kafka.errors import ErrorCode
 from chronik._kafka.holds import held_until_ms
 from chronik._kafka.jobs import FAILURE_HEADER, headline_of
 from chronik._kafka.records.batch import CODEC_MASK, CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
@@ -100,7 +99,7 @@ class Window:
         """
         if self.firsts[place] != first or self.shape(place)[1] != self.stops[place] - first:
             return place - 1
-        fitting = max(bisect_right(self._ends, self._positions[place] + bytes_max), place + 1)
+        fitting = max(self.last_within(place, bytes_max), place) + 1
         following = bisect_right(self._breaks, place)
         return min(bisect_right(self.stops, stop), fitting, *self._breaks[following : following + 1]) - 1
 
@@ -118,19 +117,9 @@ class Window:
     def batches(self, place: int, last: int) -> memoryview:
         return memoryview(self.data)[self._positions[place] : self._ends[last]]
 
-    def clip(self, offset: int, bytes_max: int) -> Window | None:
-        """A window with a copy of about so many bytes from `offset` on. None if the first record is not at hand, or too large."""
-        place = self.place_of(offset)
-        if place == len(self.firsts) or self.next_offset(offset) != offset:
-            return None
-        batch = self.opened.get(place)
-        if batch is None:
-            last = bisect_right(self._ends, self._positions[place] + bytes_max) - 1
-            data: Buffer = self.batches(place, last) if last >= place else b""
-        else:
-            records, count = batch.take(offset, self.stops[place] - offset, bytes_max)
-            data = batch.build([records], count, offset + count) if len(records) <= bytes_max else b""
-        return Window(offset, ReadResult(ErrorCode.NONE, [data])) if data else None
+    def last_within(self, place: int, bytes_max: int) -> int:
+        """The last of the batches from `place` on that have at most so many bytes together. Less than `place` if there is none."""
+        return bisect_right(self._ends, self._positions[place] + bytes_max) - 1
 
     # New records
 

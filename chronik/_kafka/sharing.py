@@ -25,6 +25,8 @@ DELIVER_AT = "chronik.deliver.at"
 """The header of a record that share groups get only from a certain time on."""
 PAUSED_TOPICS, ALL_TOPICS = "share.paused.topics", "*"
 """A setting of groups, and its element that pauses the whole group."""
+SCHEDULE_PREFIX = "schedule."
+"""Of the topic and the group of a schedule, which have the same name."""
 NO_DELAY = -1
 """In an acknowledgement: the group's backoff applies."""
 DELAY_MS_MAX = 365 * 86_400_000

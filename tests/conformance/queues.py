@@ -2,7 +2,7 @@
 
 Each worker is a process with the arguments SERVERS GROUP NAME. It reads the topic named like the group until its input ends, rejects bad records and
 releases flaky ones once. It prints `NAME got VALUE DELIVERIES` and `NAME confirmed VALUE`. All append to one file, which orders the events.
-Each client runs twice: the second group keeps the order of keys.
+Each client runs three times: the second group keeps the order of keys, and the third has a rate and fair turns.
 """
 
 import shutil
@@ -23,6 +23,7 @@ from tests.processes import ProcessCluster, wait_until
 NEEDS = {"confluent-kafka": (), "franz-go": ("go",), "java": ("javac", "mvn")}
 KINDS = ("good", "good", "flaky", "good", "bad", "slow", "held")
 KEYS = 60
+RATE = 20
 SETTINGS = {
     "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1",
     "CHRONIK_KAFKA__GROUP_SHARE_HEARTBEAT_INTERVAL_MS": "1000",
@@ -42,8 +43,8 @@ def build(name, folder):
 
 
 class Application:
-    def __init__(self, cluster, name, folder, stack, keeps_order=False):
-        group = f"{name}-ordered" if keeps_order else name
+    def __init__(self, cluster, name, folder, stack, keeps_order=False, suffix=""):
+        group = f"{name}-ordered" if keeps_order else name + suffix
         self.cluster, self.group, self.stack, self.keeps_order = cluster, group, stack, keeps_order
         self.command = build(name, folder)
         self.path = folder / f"{group}.events"
@@ -132,6 +133,30 @@ def come_and_go(app):
     app.check_dead_letters()
 
 
+def obey_limits(app):
+    """Two members work off the backlog of one key at the group's rate, and the few records of another key do not wait for it."""
+
+    def got():
+        return [line.split()[2] for line in app.path.read_text().splitlines() if " got " in line]
+
+    topics.change_settings(app.client, "group", app.group, {"share.rate.limit": f"{RATE}/s", "share.key.concurrency": "5"})
+    app.start("a")
+    app.start("b")
+    wait_until("an empty queue", lambda: not any(one["lag"] for one in groups.describe(app.client, app.group)["partitions"]), 90)
+    before = len(got())
+    start = time.monotonic()
+    for key, count in (("busy", 3000), ("quiet", 10)):
+        for number in range(count):
+            app.producer.produce(app.group, f"{key}{number}", key, partition=number % 3)
+        assert app.producer.flush(60) == 0
+    wait_until("the quiet key", lambda: {f"quiet{number}" for number in range(10)} <= set(got()), 90)
+    wait_until("three seconds of jobs", lambda: len(got()) - before >= 3 * RATE, 90)
+    begun = len(got()) - before
+    assert begun <= RATE * (time.monotonic() - start + 0.1) + 1, "the rate was passed"
+    assert begun < 1500, "the quiet key has waited for the backlog"
+    print(f"passed  {app.group}: a rate and fair turns ({begun} jobs, {time.monotonic() - start:.1f} s)", flush=True)
+
+
 def check_tool(app, runner):
     def tool(*arguments, must):
         runner.tool(f"{java.TOOLS}.consumer.group.ShareGroupCommand", "--timeout", "60000", *arguments, must=must)
@@ -161,6 +186,8 @@ def main(names):
                     come_and_go(app)
                     if app.group == "java":
                         check_tool(app, java.Cluster(cluster, Path(directory)))
+            with ExitStack() as stack:
+                obey_limits(Application(cluster, name, Path(directory), stack, suffix="-limited"))
         assert cluster.surprises() == []
 
 

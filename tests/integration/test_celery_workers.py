@@ -99,6 +99,22 @@ def test_a_task_that_kills_its_workers_is_a_dead_letter_and_prefetched_ones_live
         assert shop.counts("errback") == Counter(["poison"])
 
 
+def test_workers_obey_the_rate_of_one_queue_and_its_keys_take_turns(kafka, tmp_path):
+    with Shop(kafka, tmp_path) as shop:
+        kafka.configure_group(shop.group, {"share.rate.limit": f"{shop.namespace}.crm:10/s", "share.key.concurrency": "2"})
+        for _ in range(300):
+            shop.send("early", "busy", queue="crm", headers={"chronik_key": "busy"})
+            shop.send("early", "free", queue="mail")
+        shop.send("flaky", "quiet", 0, queue="crm", headers={"chronik_key": 7})
+        began_s = time.monotonic()
+        for name in ("a", "b"):
+            shop.start(name, "threads", "--queues", "crm,mail", *QUIET)
+        shop.wait(lambda: shop.counts("end")["quiet"] and shop.counts("end")["free"] == 300 and shop.counts("end")["busy"] >= 20)
+        assert shop.counts("end")["busy"] <= 10 * (time.monotonic() - began_s)
+        assert [note["name"] for note in shop.notes("end") if note["name"] != "free"].index("quiet") < 200
+        assert Counter(record.key for record in kafka.records(f"{shop.namespace}.crm")) == {b"busy": 300, b"7": 2}, "a retry keeps its key"
+
+
 def errback(shop, name):
     return shop.app.signature("errback", kwargs={"name": name})
 

@@ -26,6 +26,12 @@ def test_confluent_kafka_keeps_the_order_while_nodes_and_members_are_killed(tmp_
         assert cluster.surprises() == []
 
 
+@pytest.mark.slow
+def test_confluent_kafka_obeys_a_rate_and_fair_turns(tmp_path):
+    with ProcessCluster(tmp_path / "cluster", environment=queues.SETTINGS) as cluster, ExitStack() as stack:
+        queues.obey_limits(queues.Application(cluster, "confluent-kafka", tmp_path, stack))
+
+
 def test_our_client_does_not_hold_back_the_acknowledgements_of_a_hot_key(kafka, monkeypatch):
     monkeypatch.setattr(share_holdings, "GATHER_S", 3600)
     monkeypatch.setattr(share_holdings, "URGENT_GATHER_S", 3600)

@@ -14,10 +14,11 @@ from chronik._kafka.client.queues.job_requests import ask
 from chronik._kafka.client.queues.provisioning import request_topic
 from chronik._kafka.jobs import JobQuery, JobState
 from chronik._kafka.records.reader import Record
+from chronik._kafka.sharing import SCHEDULE_PREFIX
 from chronik._topics.schedules.states import HEADER, State, state_of
 from chronik._topics.times import EPOCH
 
-PREFIX = "schedule."
+PREFIX = SCHEDULE_PREFIX
 """With a schedule's name, it is the name of its topic and of its group."""
 KEY = b"run"
 """The group keeps the order of this key, so a dead letter that is resent overlaps no other run."""

@@ -177,3 +177,14 @@ def test_kraft_ctl_explains_each_reason():
     assert QUEUE_REASONS.keys() == set(Obstacle)
     (line,) = waiting_lines({"waiting": [{"topic": "jobs", "reason": "no_members", "records": 2}]})
     assert line == "2 jobs waiting in jobs (no_members): no member reads it; start a worker for it"
+
+
+def test_a_schedule_without_a_member_is_stopped_although_it_has_no_job(monkeypatch):
+    monkeypatch.setattr("broker.shares.watching.SCHEDULE_PREFIX", "g")
+    bench = Bench()
+    bench.create("g")
+    bench.leader("g")
+    bench.beat("a", topics=["g"])
+    assert bench.watched().status == "ok"
+    bench.beat("a", -1)
+    assert (bench.watched().status, [one.reason for one in bench.watched().waiting]) == ("stopped", ["no_members"])
