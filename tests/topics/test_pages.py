@@ -92,6 +92,18 @@ def test_mypy_finds_wrong_values_and_handlers(shared_kafka, tmp_path):
     assert lines == {("wrong", len(head) + place + 1) for place in range(len(mistakes))}, found
 
 
+def test_the_guide_to_rates_and_turns(kafka, tmp_path):
+    page = "docs/guides/rates-and-turns.md"
+    save_programs(page, tmp_path)
+    python(kafka, tmp_path, "limited.py")
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "limited"):
+        wait_for_text(kafka, tmp_path / "log", "calling ada")
+        for command in (ROOT / page).read_text().splitlines():
+            if command.startswith("chronik config"):
+                python(kafka, tmp_path, *CHRONIK[1:], *command.partition("#")[0].split()[1:])
+        wait_for_text(kafka, tmp_path / "log", "indexing a new title")
+
+
 def test_the_guide_to_schedules(kafka, tmp_path):
     save_programs("docs/guides/schedules.md", tmp_path)
     assert "1 passed" in python(kafka, tmp_path, "-m", "pytest", "-q")
