@@ -5,6 +5,8 @@
 - latency: the median from the start of a commit to the handler, beside that from the start of a direct send. Values come at 20 a second, and
   then so seldom that the relay is idle.
 - idle: the CPU time of a relay without rows.
+- snapshot: PostgreSQL's CPU time for a row, at 20 rows a second, after a million rows behind a held snapshot. They come in transactions of 100, each
+  when the relay has moved the one before. The peer is a second server and relay with their first rows, at the same time, because the machine drifts.
 
 The two sides take turns, and the median of the rounds counts. Two rounds before them warm both up.
 """
@@ -38,6 +40,8 @@ from tests.conformance.applications import guide, programs
 
 WARM_UPS = 2
 IDLE_S = 20
+TRICKLE_ROWS = 600
+FILL_ROWS = 100
 VALUE = "json_build_object('number', n, 'customer', 'customer-' || n % 1000, 'note', repeat('x', 100))::text"
 OURS = f"insert into chronik_outbox (topic, key, value) select 'orders', n::text::bytea, {VALUE}::bytea from generate_series(1, {{}}) n"
 DEBEZIUM = f"insert into orders (item) select {VALUE} from generate_series(1, {{}}) n"
@@ -152,14 +156,49 @@ def report_idle(own: psutil.Process, postgres: Postgres) -> None:
     print(f"idle: the relay takes {relay_share:.2%} of a core, PostgreSQL {database_share:.2%}", flush=True)
 
 
+@contextmanager
+def behind_snapshot(cluster: Cluster, programs_folder: Path, rows: int) -> Iterator[tuple[Postgres, psycopg.Connection]]:
+    """A server of its own, whose relay has moved `rows` since a snapshot was taken."""
+    with Postgres(programs_folder) as postgres, psycopg.connect(postgres.url(), autocommit=True) as database:
+        chronik.create_outbox(database)
+        with relay(cluster, postgres.url()), psycopg.connect(postgres.url()) as holder:
+            holder.execute("set transaction isolation level repeatable read; select 1")
+            for _ in range(rows // FILL_ROWS):
+                ((last_id,),) = database.execute(f"with new as ({OURS.format(FILL_ROWS)} returning id) select max(id) from new")
+                while database.execute("select 1 from chronik_outbox where id = %s", (last_id,)).fetchall():
+                    time.sleep(0.002)
+            yield postgres, database
+
+
+def compare_behind_snapshot(cluster: Cluster, programs_folder: Path, rows: int, rounds: int) -> None:
+    def cpu_s() -> list[float]:
+        """With that of the processes that have ended, such as those of autovacuum."""
+        return [sum(sum(one.cpu_times()[:4]) for one in postgres.processes()) for postgres, _ in sides]
+
+    def row_ms() -> tuple[float, float]:
+        before = cpu_s()
+        for _ in range(TRICKLE_ROWS):
+            for _, database in sides:
+                database.execute(OURS.format(1))
+                time.sleep(0.025)
+        own, peer = (1000 * (after - earlier) / TRICKLE_ROWS for earlier, after in zip(before, cpu_s(), strict=True))
+        return own, peer
+
+    with behind_snapshot(cluster, programs_folder, rows) as used, behind_snapshot(cluster, programs_folder, FILL_ROWS) as fresh:
+        sides = used, fresh
+        report(f"snapshot, after {rows:,} rows", "ms a row", [row_ms() for _ in range(rounds)])
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", default="idle,latency,rate")
+    parser.add_argument("--rows", default="idle,latency,rate,snapshot")
+    parser.add_argument("--deleted", type=int, default=1_000_000, help="rows behind the snapshot")
     parser.add_argument("--backlog", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     rows = arguments.rows.split(",")
-    with Cluster(3) as cluster, Postgres(find_programs() or sys.exit(MISSING), "wal_level=logical") as postgres:
+    folder = find_programs() or sys.exit(MISSING)
+    with Cluster(3) as cluster, Postgres(folder, "wal_level=logical") as postgres:
         url = postgres.url()
         subprocess.run([sys.executable, "-m", "chronik._topics.command", "outbox", "create", url], stdout=subprocess.DEVNULL, check=True)
         with psycopg.connect(url, autocommit=True) as database, relay(cluster, url) as own:
@@ -169,6 +208,8 @@ def main() -> None:
                 asyncio.run(compare_latencies(url, arguments.rounds))
             if "rate" in rows:
                 compare_rates(cluster, postgres, database, own, arguments.backlog, arguments.rounds)
+        if "snapshot" in rows:
+            compare_behind_snapshot(cluster, folder, arguments.deleted, arguments.rounds)
 
 
 if __name__ == "__main__":

@@ -30,9 +30,10 @@ def find_programs() -> Path | None:
 
 
 class Postgres:
-    """A context manager. `settings`: as in `wal_level=logical`."""
+    """A context manager. `settings`: as in `wal_level=logical`. `primary`: the server of which it is a streaming standby."""
 
-    def __init__(self, programs: Path, *settings: str) -> None:
+    def __init__(self, programs: Path, *settings: str, primary: Postgres | None = None) -> None:
+        self._primary = primary
         self.port = free_ports(1)[0]
         self.home = Path(tempfile.mkdtemp(prefix="chronik-postgres-"))
         self._programs = programs
@@ -43,8 +44,11 @@ class Postgres:
         if AS_NOBODY:
             os.chown(self.home, AS_NOBODY["user"], AS_NOBODY["group"])
             self._maybe_copy_programs()
-        command = [str(self._programs / "initdb"), "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "data"]
-        subprocess.run(command, cwd=self.home, stdout=subprocess.DEVNULL, check=True, **AS_NOBODY)
+        if self._primary is None:
+            command = ["initdb", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "data"]
+        else:
+            command = ["pg_basebackup", "--write-recovery-conf", "--checkpoint=fast", f"--dbname={self._primary.url()}", "--pgdata=data"]
+        subprocess.run([self.program(command[0]), "--no-sync", *command[1:]], cwd=self.home, stdout=subprocess.DEVNULL, check=True, **AS_NOBODY)
         self.start()
         return self
 
@@ -56,6 +60,9 @@ class Postgres:
         """The checkout may be in root's home."""
         if not all(folder.stat().st_mode & 0o001 for folder in self._programs.parents):
             self._programs = shutil.copytree(self._programs.parent, self.home / "programs", symlinks=True) / "bin"
+
+    def program(self, name: str) -> str:
+        return str(self._programs / name)
 
     def url(self, database: str = "postgres", user: str = "postgres") -> str:
         return f"postgresql://{user}@127.0.0.1:{self.port}/{database}"

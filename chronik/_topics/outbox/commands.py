@@ -13,7 +13,7 @@ from chronik._topics.link import link_to
 from chronik._topics.outbox import status
 from chronik._topics.outbox.database import Database, open_database
 from chronik._topics.outbox.home import Home, record_home
-from chronik._topics.outbox.inspection import inspect_for_relay
+from chronik._topics.outbox.inspection import OUTDATED, inspect_for_relay, is_outdated
 from chronik._topics.outbox.lease import end_tenure
 from chronik._topics.outbox.relay import CLUSTER
 from chronik._topics.outbox.tables import DIALECTS, printable
@@ -41,7 +41,8 @@ def create(arguments: argparse.Namespace) -> int:
     with _opened(arguments, may_create=True) as database, database.transaction():
         create_missing(Connection(database.dialect, lambda statement, parameters: database.execute(statement, *chain(*parameters))))
         others = other_schemas(database)
-    print("The outbox's tables exist, and are up to date", *status.schema_notes(others), sep="\n")
+        result = f"The outbox's tables exist, but {OUTDATED}" if is_outdated(database) else "The outbox's tables exist, and are up to date"
+    print(result, *status.schema_notes(others), sep="\n")
     return 0
 
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from chronik._topics.outbox.database import Database, DatabaseError
 from chronik._topics.outbox.tables import POSTGRESQL, TABLES
 
-OUTDATED = "the tables are those of an earlier release, whose vacuum can end queries on a standby; run `chronik outbox create` as their owner"
+OUTDATED = "an earlier release has made the tables, and their vacuum can end queries on a standby; run `chronik outbox create` as their owner"
 
 _COMMANDS = {"select": "r", "update": "w", "delete": "d"}
 _POLICIES = """select polcmd::text, polpermissive, pg_get_expr(polqual, polrelid) = 'true' from pg_policy
@@ -48,7 +48,7 @@ def inspect_for_status(database: Database) -> str | None:
 
 
 def is_outdated(database: Database) -> bool:
-    return any(database.execute(update.is_needed) for update in database.dialect.updates)
+    return any(database.execute(update.is_missing) for update in database.dialect.updates)
 
 
 def _inspect_policies(database: Database, tables: Sequence[str], commands: Collection[str]) -> str | None:

@@ -13,8 +13,12 @@ TABLES = ("chronik_outbox", "chronik_outbox_plan", "chronik_outbox_relay")
 
 
 class Update(NamedTuple):
-    """A change of a table that exists. It may be repeated, and makes no writer wait. `is_needed`: a query that has a row until it is made."""
+    """A change of a table that exists. It may be repeated, and makes no writer wait.
 
+    Two are queries. `is_missing` has a row until the change is made, and `is_needed` only if this user may make it.
+    """
+
+    is_missing: str
     is_needed: str
     statement: str
 
@@ -78,8 +82,10 @@ class Dialect(NamedTuple):
 
 def _never_truncated(table: str) -> Update:
     """Vacuum truncates under an exclusive lock, which makes writers wait, and ends queries and dumps on a standby."""
+    is_missing = f"select 1 from pg_class where oid = '{table}'::regclass and relkind = 'r' and strpos(concat(reloptions), 'vacuum_truncate') = 0"
     return Update(
-        f"select 1 from pg_class where oid = '{table}'::regclass and strpos(concat(reloptions), 'vacuum_truncate') = 0",
+        is_missing,
+        f"{is_missing} and pg_has_role(relowner, 'usage')",
         f"alter table {table} set (vacuum_truncate = false, toast.vacuum_truncate = false)",
     )
 

@@ -2,16 +2,13 @@
 
 import pytest
 
-from tests.needs import lacking
-from tests.topics.outbox.support import Shop
+from tests.topics.outbox.support import Shop, server
 
 
 @pytest.fixture(scope="module")
 def postgres():
-    from benchmarks.postgres import MISSING, Postgres, find_programs
-
-    with Postgres(find_programs() or lacking(MISSING)) as server:
-        yield server
+    with server() as started:
+        yield started
 
 
 @pytest.fixture

@@ -8,7 +8,26 @@ from contextlib import closing, contextmanager
 import psycopg
 
 import chronik
-from tests.topics.support import CHRONIK, environment
+from tests.needs import lacking
+from tests.topics.support import CHRONIK, environment, started
+
+
+def server(*settings, primary=None):
+    from benchmarks.postgres import MISSING, Postgres, find_programs
+
+    return Postgres(find_programs() or lacking(MISSING), *settings, primary=primary)
+
+
+def sql(url, statement):
+    """Outside a transaction."""
+    with psycopg.connect(url, autocommit=True) as connection:
+        cursor = connection.execute(statement)
+        return cursor.fetchall() if cursor.description else None
+
+
+def relaying(kafka, folder, url, *options, log="log", cluster=None):
+    """A context manager for the process of a relay."""
+    return started(folder, cluster or kafka.celery_url(), *CHRONIK, "outbox", url, *options, log=log)
 
 
 class Shop:

@@ -1,30 +1,20 @@
 """`chronik outbox`, as a process."""
 
 import json
-import shutil
 import signal
-import subprocess
 import urllib.request
-from contextlib import contextmanager
 
 import psycopg
 import pytest
 
 import chronik
 from benchmarks.ports import free_ports
-from benchmarks.postgres import AS_NOBODY
 from chronik._topics.outbox import relay
-from tests.topics.outbox.support import Shop, outbox
+from tests.topics.outbox.support import Shop, outbox, relaying
 from tests.topics.support import CHRONIK, PATIENCE_S, started, values, wait_for_text
 
 pytestmark = pytest.mark.slow
 texts = chronik.Topic("texts", str)
-
-
-@contextmanager
-def relaying(kafka, folder, url, *options, log="log", cluster=None):
-    with started(folder, cluster or kafka.celery_url(), *CHRONIK, "outbox", url, *options, log=log) as process:
-        yield process
 
 
 def metrics(port):
@@ -135,27 +125,6 @@ def test_the_printed_sql_and_create_make_the_same_tables(kafka, postgres):
             texts.send("a", using=connection)
         kafka.relay(url)
     assert values(texts) == ["a", "a"]
-
-
-def test_two_relays_behind_pgbouncer(kafka, postgres, shop, tmp_path):
-    program = shutil.which("pgbouncer") or pytest.skip("pgbouncer is not installed")
-    port = free_ports(1)[0]
-    settings = f"listen_addr=127.0.0.1\nlisten_port={port}\nunix_socket_dir=\nauth_type=any\npool_mode=transaction\ndefault_pool_size=2"
-    (postgres.home / "pool.ini").write_text(f"[databases]\n* = host=127.0.0.1 port={postgres.port} user=postgres\n[pgbouncer]\n{settings}\n")
-    url = shop.url.replace(str(postgres.port), str(port))
-    with subprocess.Popen([program, "--quiet", postgres.home / "pool.ini"], **AS_NOBODY) as pool:
-        try:
-            with relaying(kafka, tmp_path, url) as first:
-                wait_for_text(kafka, tmp_path / "log", "relaying to")
-                with relaying(kafka, tmp_path, url):
-                    for number in range(40):
-                        shop.send(texts, [str(number)], key="a")
-                        if number == 30:
-                            first.send_signal(signal.SIGSTOP)
-                    kafka.wait_for(lambda: shop.count() == 0, PATIENCE_S)
-        finally:
-            pool.kill()
-    assert values(texts) == list(map(str, range(40)))
 
 
 def test_errors_of_the_database_and_other_schemas_show_in_the_status(kafka, shop, tmp_path):

@@ -16,7 +16,9 @@ from chronik._topics.outbox.database import open_database
 from chronik._topics.outbox.lease import Lease, LeaseLostError
 from chronik._topics.outbox.relay import CLUSTER
 from chronik._topics.outbox.store import ROUND_BYTES, Store
+from tests.conditions import WAIT_S
 from tests.topics.support import Order, client_of, values
+from tests.wire import Wire
 
 pytestmark = pytest.mark.slow
 texts = chronik.Topic("texts", str)
@@ -130,6 +132,31 @@ def test_an_old_plan_is_looked_for_in_the_log(kafka, shop, stepper, monkeypatch,
         monkeypatch.setattr(rounds, "produce", _die)
     kafka.relay(shop.url)
     assert sorted(one for one in values(texts) if len(one) == 1) == LETTERS
+
+
+@pytest.mark.chronik(settings={"log.retention.check.interval.ms": 200, "producer.id.expiration.ms": 1})
+def test_a_plan_whose_batch_was_thinned_away_is_repeated_with_a_warning(kafka, shop, caplog):
+    """The delayed job holds the start of the log, and the broker has forgotten the producer. So only a gap shows that the batch was there."""
+    jobs = chronik.Topic("texts", str)
+
+    @jobs.handler(group="workers")
+    def work(text):
+        pass
+
+    kafka.create_topic("texts", 1)
+    kafka.run(work)
+    jobs.send("next year", delay=365 * 86_400)
+    shop.send(jobs, ["done"])
+    with ExitStack() as stack:
+        Stepper(stack, shop.url).die("end_round")
+    kafka.run(work)
+    with Wire(int(kafka.bootstrap_servers.rpartition(":")[2])) as wire:
+        kafka.wait_for(lambda: not wire.producers("texts"), WAIT_S)
+    configure(kafka, "retention.ms", 1000)
+    kafka.wait_for(lambda: values(jobs) == ["next year"], WAIT_S)
+    shop.execute("update chronik_outbox_plan set made = made - 2 * 86400")
+    kafka.relay(shop.url)
+    assert "1 rows from id 1 may be stored twice" in caplog.text and shop.count() == 0
 
 
 def test_a_stored_batch_that_would_now_be_refused_is_not_sent_again(kafka, shop, stepper):
