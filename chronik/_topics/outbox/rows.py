@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from chronik._formats.registry import RegistryRefusedError
+from chronik._kafka.record_ids import ID_HEADER, digest_id, with_id
 from chronik._kafka.records.reader import Record
 from chronik._topics.outbox.store import ROW_BYTES_MAX, Row
 from chronik._topics.record import header_bytes
@@ -35,7 +36,8 @@ class Converter:
         value = row.value
         if row.value_schema is not None and value is not None:
             value = self._prefix(row.value_schema) + value
-        return Record(0, now_ms, row.key, value, _headers(row.headers) if row.headers else ())
+        record = Record(0, now_ms, row.key, value, _headers(row.headers) if row.headers else ())
+        return record if dict(record.headers).get(ID_HEADER) else with_id(record, _id_of(row))
 
     def forget_refusals(self) -> None:
         """An operator may change the subject's rules, and send the rows again."""
@@ -58,6 +60,11 @@ class Converter:
             self._refusals[schema] = str(error)
         except (AttributeError, TypeError):
             raise InvalidRowError("the column value_schema is not a JSON Schema") from None
+
+
+def _id_of(row: Row) -> bytes:
+    """For a row that plain SQL has inserted. Its number is not enough: after a failover or a restore, the database uses numbers again."""
+    return digest_id(f"{row.id} {row.created_s:.6f}".encode(), row.key, row.value).encode()
 
 
 @lru_cache(maxsize=16)
