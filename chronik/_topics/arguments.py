@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 
 import chronik
-from chronik._topics.outbox import commands
+from chronik._topics.outbox import commands, forgetting
 from chronik._topics.outbox.status import UNKNOWN
 from chronik._topics.outbox.tables import DIALECTS
 
@@ -93,8 +93,22 @@ def _add_outbox(parser: argparse.ArgumentParser) -> None:
     chosen.add_argument("--row", dest="rows", type=int, action="append", metavar="ID", help="this row; may be repeated")
     chosen.add_argument("--all", action="store_true", help="all rows that were refused")
     adopt = add("adopt", commands.adopt, "let the outbox belong to the cluster in CHRONIK_URL, after a move or in a copy of the database")
-    for one in (create, status, retry, discard, adopt):
+    prune = add("prune", forgetting.prune, "delete the expired ids of handled values now; the relay does that every six hours")
+    forget = add("forget", forgetting.forget, "delete ids of handled values, so that `is_new` is true again in a replay")
+    _add_options_of_forget(forget)
+    for one in (prune, forget, create, status, retry, discard, adopt):
         one.add_argument("url", nargs="?", metavar="URL", help=_URL)
+
+
+def _add_options_of_forget(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--group", required=True, help="the group of the handler")
+    parser.add_argument("--topic", help="only in this topic; default: in all")
+    chosen = parser.add_mutually_exclusive_group(required=True)
+    since = "the values whose records are from this time on: 2027-03-01T09:30Z, or 30m (ago)"
+    chosen.add_argument("--since", dest="since_ms", type=forgetting.moment_ms, metavar="TIME", help=since)
+    chosen.add_argument("--id", dest="ids", action="append", metavar="ID", help="the value with this `record.id`; may be repeated")
+    chosen.add_argument("--all", action="store_true", help="all values")
+    parser.add_argument("--dry-run", action="store_true", help="only count them")
 
 
 def _seconds(text: str) -> float:

@@ -12,7 +12,9 @@ from uuid import UUID
 from chronik._kafka.holds import held_until_ms
 from chronik._kafka.record_ids import ID_HEADER, id_of
 from chronik._kafka.records.reader import Record as KafkaRecord
-from chronik._topics.times import EPOCH
+from chronik._topics.outbox.handled import noting
+from chronik._topics.outbox.using import aquery_in_transaction, query_in_transaction
+from chronik._topics.times import EPOCH, seconds_of
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -21,6 +23,8 @@ Headers = Mapping[str, str | bytes]
 _LOSSLESS = "surrogateescape"
 _TIME_MS_MAX = 253_402_300_799_999
 """The end of the year 9999."""
+_KEEP_S_MIN = 3600
+"""An id must outlast the transaction that stores it."""
 
 
 @dataclass(frozen=True)
@@ -57,6 +61,35 @@ class Record(Generic[T_co]):
     def due_at(self) -> datetime | None:
         """The time for which it was sent with `delay` or `at`, in UTC. None if it had neither."""
         return due_time([(name, header_bytes(name, content)) for name, content in self.headers.items()])
+
+    def is_new(self, *, using: object, keep: float | timedelta = timedelta(days=30)) -> bool:
+        """Store the id in your transaction, and return False if the handler's group has stored it before. So effects in that database happen once.
+
+        It is one statement. If another transaction has stored the id, it waits for the end of that one.
+
+        Args:
+            using: your connection or session, as for `Topic.send`. It must be in the transaction that has the handler's effects.
+            keep: how long the id is remembered after the group has finished the value, in seconds or as a timedelta. It must be longer than
+                any backup is kept.
+
+        Raises:
+            TopicError: the connection is in no transaction.
+        """
+        ((repeats,),) = query_in_transaction(using, noting, self._row(keep))
+        return not repeats
+
+    async def ais_new(self, *, using: object, keep: float | timedelta = timedelta(days=30)) -> bool:
+        """`is_new` for coroutines."""
+        ((repeats,),) = await aquery_in_transaction(using, noting, self._row(keep))
+        return not repeats
+
+    def _row(self, keep: float | timedelta) -> tuple[str, str, str, float, float]:
+        if not self.group or not self.id:
+            raise ValueError("is_new needs the record of a handler, which has a group and an id; in a test, write Record(value, group=…, id=…)")
+        keep_s = float(seconds_of(keep, "keep"))
+        if keep_s < _KEEP_S_MIN:
+            raise ValueError(f"keep is {keep!r}, but must be at least an hour, and longer than any backup is kept")
+        return self.group, self.topic, self.id, self.timestamp.timestamp(), keep_s
 
 
 def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt: int = 1, group: str = "") -> Record[T]:

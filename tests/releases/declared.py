@@ -16,7 +16,7 @@ from pathlib import Path
 
 import typer
 
-OUTBOX_ACTIONS = ("relay", "create", "sql", "status", "retry", "discard", "adopt")
+OUTBOX_ACTIONS = ("relay", "create", "sql", "status", "retry", "discard", "adopt", "prune", "forget")
 
 
 def flags(name, command):

@@ -7,7 +7,10 @@ from collections.abc import Collection, Sequence
 from chronik._topics.outbox.database import Database, DatabaseError
 from chronik._topics.outbox.tables import POSTGRESQL, TABLES
 
-OUTDATED = "an earlier release has made the tables, and their vacuum can end queries on a standby; run `chronik outbox create` as their owner"
+OUTDATED = (
+    "an earlier release has made the tables, so is_new may lack its own, and PostgreSQL's vacuum can end queries on a standby; "
+    "run `chronik outbox create` as their owner"
+)
 
 _COMMANDS = {"select": "r", "update": "w", "delete": "d"}
 _POLICIES = """select polcmd::text, polpermissive, pg_get_expr(polqual, polrelid) = 'true' from pg_policy

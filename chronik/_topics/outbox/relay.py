@@ -22,6 +22,7 @@ from chronik._topics.outbox.database import Database, DatabaseError, open_databa
 from chronik._topics.outbox.home import Home, HomeGuard, WrongClusterError, check_home
 from chronik._topics.outbox.inspection import OUTDATED, check_rights, inspect_for_relay, is_outdated
 from chronik._topics.outbox.lease import RENEWAL_S, Lease, LeaseLostError
+from chronik._topics.outbox.pruning import pruning
 from chronik._topics.outbox.rounds import TopicRelay
 from chronik._topics.outbox.store import Store, UnchangedRowError
 
@@ -100,7 +101,8 @@ class Relay:
                 return
             log.info("Outbox: relaying to %s", self._link.name)
             try:
-                _LeaseTerm(database, lease, self._link).run(self._stopping)
+                with pruning(self._url, self._link):
+                    _LeaseTerm(database, lease, self._link).run(self._stopping)
                 lease.release()
             except LeaseLostError:
                 log.warning("Outbox: another relay has taken over, or a command has changed the outbox")

@@ -10,10 +10,12 @@ CREATE_ADVICE = "Create the outbox's tables with `chronik outbox create`, or wit
 KEY_PREFIX = "1, 200"
 """The part of a key that is indexed. PostgreSQL limits the size of an index entry."""
 TABLES = ("chronik_outbox", "chronik_outbox_plan", "chronik_outbox_relay")
+HANDLED = "chronik_outbox_handled"
+"""The table of `Record.is_new`. The relay works without it."""
 
 
 class Update(NamedTuple):
-    """A change of a table that exists. It may be repeated, and makes no writer wait.
+    """A change since the first release of the tables. It may be repeated, and makes no writer wait.
 
     Two are queries. `is_missing` has a row until the change is made, and `is_needed` only if this user may make it.
     """
@@ -80,9 +82,24 @@ class Dialect(NamedTuple):
         return {statement.split()[5]: statement for statement in statements}
 
 
+def _with_handled(is_missing: str, may_create: str) -> Update:
+    """`is_missing`, `may_create`: conditions. `sent` is the record's Unix time, and the row expires `keep` seconds after `seen`."""
+    statement = f"""create table if not exists {HANDLED} (
+    group_name varchar(249) not null,
+    topic varchar(249) not null,
+    id varchar(255) not null,
+    sent double precision not null,
+    seen double precision not null,
+    keep double precision not null,
+    repeats integer not null default 0,
+    primary key (group_name, topic, id)
+)"""
+    return Update(f"select 1 where {is_missing}", f"select 1 where {is_missing} and {may_create}", statement)
+
+
 def _never_truncated(table: str) -> Update:
     """Vacuum truncates under an exclusive lock, which makes writers wait, and ends queries and dumps on a standby."""
-    is_missing = f"select 1 from pg_class where oid = '{table}'::regclass and relkind = 'r' and strpos(concat(reloptions), 'vacuum_truncate') = 0"
+    is_missing = f"select 1 from pg_class where oid = to_regclass('{table}') and relkind = 'r' and strpos(concat(reloptions), 'vacuum_truncate') = 0"
     return Update(
         is_missing,
         f"{is_missing} and pg_has_role(relowner, 'usage')",
@@ -103,7 +120,10 @@ POSTGRESQL = Dialect(
     address="ctid::text",
     is_at="ctid = ?::text::tid",
     for_update="for update",
-    updates=tuple(map(_never_truncated, TABLES)),
+    updates=(
+        _with_handled(f"to_regclass('{HANDLED}') is null", "has_schema_privilege(current_schema(), 'create')"),
+        *map(_never_truncated, (*TABLES, HANDLED)),
+    ),
 )
 _SQLITE_NOW_S = "((julianday('now') - 2440587.5) * 86400)"
 SQLITE = Dialect(
@@ -119,6 +139,7 @@ SQLITE = Dialect(
     address="rowid",
     is_at="rowid = ?",
     for_update="",
+    updates=(_with_handled(f"not exists (select 1 from sqlite_master where name = '{HANDLED}')", "true"),),
 )
 DIALECTS = {one.name: one for one in (POSTGRESQL, SQLITE)}
 

@@ -84,4 +84,4 @@ def test_alembic_creates_the_tables_and_leaves_them_alone(postgres):
     printed = io.StringIO()
     offline = MigrationContext.configure(dialect_name="postgresql", opts={"as_sql": True, "output_buffer": printed})
     chronik.create_outbox(Operations(offline).get_bind())
-    assert printed.getvalue().count("create table") == 3
+    assert printed.getvalue().count("create table") == 4

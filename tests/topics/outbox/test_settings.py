@@ -196,4 +196,4 @@ def test_tables_of_0_5_work_and_one_command_updates_them_beside_a_writer(kafka, 
         kafka.records("numbers", 2, timeout=WAIT_S)
         assert "note:" not in outbox("status", url)
     assert values(numbers) == [1, 2] and "earlier release" in (tmp_path / "log").read_text()
-    assert sql(url, "select count(*) from pg_class where 'vacuum_truncate=false' = any(reloptions)") == [(6,)]
+    assert sql(url, "select count(*) from pg_class where 'vacuum_truncate=false' = any(reloptions)") == [(8,)]

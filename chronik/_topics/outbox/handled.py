@@ -1,0 +1,87 @@
+"""The queries on `chronik_outbox_handled`, which has a row for each value that a group has handled in this database (docs/adr/0142).
+
+A handler writes the row in its own transaction. A second delivery waits at that row until the first has committed or rolled back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from chronik._topics.outbox.tables import HANDLED, Dialect
+
+if TYPE_CHECKING:
+    from chronik._topics.outbox.database import Database
+
+PORTION_ROWS = 5000
+"""A transaction looks at no more, so that it keeps no handler waiting."""
+_OF_SOURCE = "group_name = ? and topic = ?"
+
+
+class Source(NamedTuple):
+    """A topic as one group handles it. Ids are unique within it."""
+
+    group: str
+    topic: str
+
+
+class Condition(NamedTuple):
+    """A part of a `where` clause, and its parameters."""
+
+    text: str
+    parameters: Sequence[object] = ()
+
+
+def noting(dialect: Dialect) -> str:
+    """The statement of `is_new`. It takes group, topic, id, the record's time and the time to keep it, and returns how often the id came before."""
+    return f"""insert into {HANDLED} as own (group_name, topic, id, sent, keep, seen) values (?, ?, ?, ?, ?, {dialect.now_s})
+        on conflict (group_name, topic, id) do update set repeats = own.repeats + 1, keep = excluded.keep, seen = excluded.seen
+        returning repeats"""
+
+
+class Handled:
+    """Lists, renews and deletes the rows, for the relay and the commands. Raises DatabaseError."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    def exists(self) -> bool:
+        """The tables of 0.5.0 lack it."""
+        return bool(self._database.execute(self._database.dialect.exists, HANDLED))
+
+    def now_s(self) -> float:
+        return float(self._database.execute(f"select {self._database.dialect.now_s}")[0][0])
+
+    def sources(self) -> Iterator[Source]:
+        """It takes one step in the index for each."""
+        following = f"select group_name, topic from {HANDLED} where (group_name, topic) > (?, ?) order by group_name, topic limit 1"
+        source = Source("", "")
+        while True:
+            found = self._database.execute(following, *source)
+            if not found:
+                return
+            source = Source(*found[0])
+            yield source
+
+    def renew(self, source: Source, ids: Sequence[str]) -> None:
+        """Keep the rows of these ids as if their values had just been handled."""
+        if not ids:
+            return
+        marks = ", ".join("?" * len(ids))
+        statement = f"update {HANDLED} set seen = {self._database.dialect.now_s} where {_OF_SOURCE} and id in ({marks})"
+        self._database.execute(statement, *source, *ids)
+
+    def delete(self, source: Source, condition: Condition, dry_run: bool = False) -> int:
+        """Return the number of rows that meet the condition. It walks the primary key, because a second index would cost each handler."""
+        end_of_portion = f"select max(id) from (select id from {HANDLED} where {_OF_SOURCE} and id > ? order by id limit {PORTION_ROWS}) as portion"
+        rows = f"from {HANDLED} where {_OF_SOURCE} and id > ? and id <= ? and {condition.text}"
+        statement = f"select 1 {rows}" if dry_run else f"delete {rows} returning 1"
+        count = 0
+        after = ""
+        while True:
+            with self._database.transaction():
+                last = self._database.execute(end_of_portion, *source, after)[0][0]
+                if last is None:
+                    return count
+                count += len(self._database.execute(statement, *source, after, last, *condition.parameters))
+            after = last
