@@ -119,7 +119,7 @@ def measure_is_new(rounds: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=101)
+    parser.add_argument("--rounds", type=int, default=41)
     rounds = parser.parse_args().rounds
     measure_ids(rounds)
     measure_is_new(rounds)
