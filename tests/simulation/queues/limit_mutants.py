@@ -50,10 +50,10 @@ def _oldest_replaces_the_newest():
 _SHORT = {"nodes": 3, "event_seconds": 8}
 LIMIT_MUTANTS = {
     "limits: a key has one place too many": Mutant(_one_place_too_many, "TooManyOfKey", options=_SHORT),
-    "limits: the oldest record always comes first": Mutant(_oldest_first, "KeyStarves", options=_SHORT),
+    "limits: the oldest record always comes first": Mutant(_oldest_first, "KeyStarves", options=_SHORT | {"event_seconds": 16}),
     "limits: a dead record keeps its place": Mutant(_dead_record_keeps_its_place, options=_SHORT),
     "limits: credit is not used up": Mutant(lambda: [(Pace, "spend", lambda *_: None)], "RatePassed", 3, _SHORT),
     "limits: the coordinator forgets its grants": Mutant(lambda: [(ShareGroup, "pacer", lambda *_: Pacer(None))], "RatePassed", 3, _SHORT),
-    "limits: the oldest value replaces the newest": Mutant(_oldest_replaces_the_newest, "LostFromQueue", 1, _SHORT),
-    "limits: a failed value outlives a newer one": Mutant(lambda: [(NewestLines, "take_back", Lines.take_back)], "KeyReordered", 1, _SHORT),
+    "limits: the oldest value replaces the newest": Mutant(_oldest_replaces_the_newest, "LostFromQueue|KeyReordered", 1, _SHORT),
+    "limits: a failed value outlives a newer one": Mutant(lambda: [(NewestLines, "take_back", Lines.take_back)], "KeyReordered", 9, _SHORT),
 }

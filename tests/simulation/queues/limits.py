@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from zlib import crc32
 
 from broker.shares.pace import ANSWER_MS_MAX
 from chronik._kafka.limits import KEY_CONCURRENCY, KEY_LATEST, RATE
@@ -16,18 +15,19 @@ from tests.simulation.scheduler import SECOND_US
 
 KEYS = 4
 PLACES = 2
-JOBS_PER_S = 12
-SPAN_S = 4
+JOBS_PER_S = 20
+SPAN_S = 2
 JOBS_IN_SPAN = JOBS_PER_S * (SPAN_S + (ANSWER_MS_MAX + 200) / 1000) + 1
 """A grant may arrive late, and be used a little later still."""
-PASSES_MAX = 4 * KEYS * PLACES
-"""New records of other keys that may pass one whose key has none out. It covers two rounds, and a lock whose response was lost."""
+PASSES_MAX = 3 * KEYS * PLACES
+"""New records of other keys that may pass one whose key has room: two rounds, and the records that were ready before."""
 RULES = ({KEY_CONCURRENCY: str(PLACES)}, {KEY_LATEST: "true"}, {"share.key.order.enable": "true"}, {})
 
 
 def _key_of(value):
-    """Three of four values have the key 0."""
-    return b"%d" % max(crc32(value) % (4 * KEYS - 4) - 3 * KEYS + 4, 0)
+    """After each burst of the key 0, the others send a few values."""
+    number = int(value.split(b":")[1])
+    return b"%d" % (0 if number % 60 < 48 else number % KEYS)
 
 
 class LimitedDeliveries(Deliveries):
@@ -56,17 +56,26 @@ class LimitedDeliveries(Deliveries):
         if KEY_CONCURRENCY not in cluster.rule and offset < self.newest.get(key, 0):
             raise Broken(f"KeyReordered: {name} after {self.newest[key]}")
         self.newest[key] = max(offset, self.newest.get(key, 0))
-        if term != self.term:
+        if term > self.term:
             self.term = term
             self.passes.clear()
         del self.passes[key]
-        if is_new:
+        if is_new and term == self.term:
             self._count_pass(key, name)
 
     def _count_pass(self, served, name):
-        busy = {key for offset, key in self.keys.items() if offset not in self.finished}
-        waiting = {_key_of(value) for offset, value in self.producer.history.acknowledged.items() if offset > self.newest.get(_key_of(value), -1)}
-        for key in waiting - busy - {served}:
+        """Only the leader knows of locks whose responses were lost."""
+        process = self.producer.cluster.leader_for_clients(self.producer.group)
+        queues = process.partitions[self.producer.group].shares.writer if process is not None and process.serving else None
+        if queues is None:
+            return
+        queue = queues.queues["g"]
+        newest = {_key_of(value): offset for offset, value in sorted(self.producer.history.acknowledged.items())}
+        for key, offset in newest.items():
+            run = queue.ledger.waiting.find(offset)
+            is_due = offset >= queue.ledger.end_offset if run is None else not run.due_ms and not run.cause
+            if key == served or not is_due or queue.holders([key]) != [-1]:
+                continue
             self.passes[key] += 1
             self.producer.cluster.counts["passed"] += 1
             if self.passes[key] > PASSES_MAX:
@@ -84,6 +93,7 @@ class LimitedCluster(OrderedCluster):
         self.group_settings = GROUP | self.rule | ({RATE: f"{JOBS_PER_S}/s"} if self.has_rate else {})
         self._begun_us = deque()
         super().__init__(seed, **options)
+        self.pace_us = 80_000
 
     def key_of(self, value):
         return _key_of(value)
@@ -121,6 +131,6 @@ class LimitedCluster(OrderedCluster):
             context = process.member.shares.context
             self.counts["replaced"] += context.counts["replaced"]
             for queue in process.member.shares.table.queues():
-                held = [key for key in map(b"%d".__mod__, range(KEYS)) if queue.holders([key]) != [-1]]
+                held = list(queue._lines._held)
                 if held:
-                    raise Broken(f"PlaceLeaked: keys {held} of {queue.partition.topic}-{queue.partition.index} in an empty queue")
+                    raise Broken(f"PlaceLeaked: offsets {held} of {queue.partition.topic}-{queue.partition.index} in an empty queue")

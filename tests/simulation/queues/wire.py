@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import msgspec
 
 from broker.network.turns import CpuMeter
@@ -14,6 +16,10 @@ from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
 from chronik._kafka.protocol._generated.incremental_alter_configs import AlterableConfig, AlterConfigsResource, IncrementalAlterConfigsRequest
 from tests.simulation.invariants import Broken
 from tests.unit.handlers.fakes import Client, decode_answer
+
+
+def _throw(error):
+    raise error
 
 
 class Wire:
@@ -38,6 +44,13 @@ class Wire:
         self.clock.run(lambda: self.client.feed(self.client.frame(request.api_key, version, request.encode(version), 7)))
 
     def _received(self, data):
+        """A check that fails here runs inside the node, which would only log it."""
+        try:
+            self._answer(data)
+        except Exception as error:  # noqa: BLE001
+            self.process.cluster.scheduler.at(0, partial(_throw, error))
+
+    def _answer(self, data):
         if self.expected is not None:
             (kind, version, then), self.expected = self.expected, None
             response = decode_answer(bytes(data)[4:], 7, kind, version)
