@@ -167,9 +167,9 @@ def test_two_relays_behind_pgbouncer(kafka, postgres, shop, tmp_path):
 
 
 def test_other_options_of_the_url_stay(shop):
-    with open_database(f"{shop.url}?options=-c%20work_mem%3D7MB%20--search-path%3Dpublic%20-ctimezone%3DJapan") as database:
-        found = database.execute("select current_setting('work_mem'), current_setting('search_path'), current_setting('timezone')")
-    assert found == [("7MB", "public", "Japan")]
+    with open_database(f"{shop.url}?options=-c%20work_mem%3D7MB%20--search-path%3Dpublic%20-cgeqo%3Doff") as database:
+        found = database.execute("select current_setting('work_mem'), current_setting('search_path'), current_setting('geqo')")
+    assert found == [("7MB", "public", "off")]
 
 
 def test_each_statement_has_a_deadline(shop):
