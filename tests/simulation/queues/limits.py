@@ -1,4 +1,4 @@
-"""The workload `limits`: the workload `queues` with one busy key among quiet ones, under each rule for keys, and mostly with a rate."""
+"""The workload `limits`: the workload `queues` with a quiet key among busy ones, under each rule for keys, and mostly with a rate."""
 
 from __future__ import annotations
 
@@ -19,15 +19,18 @@ JOBS_PER_S = 20
 SPAN_S = 2
 JOBS_IN_SPAN = JOBS_PER_S * (SPAN_S + (ANSWER_MS_MAX + 200) / 1000) + 1
 """A grant may arrive late, and be used a little later still."""
-PASSES_MAX = 3 * KEYS * PLACES
-"""New records of other keys that may pass one whose key has room: two rounds, and the records that were ready before."""
+PASSES_MAX, PACED_PASSES_MAX = 3 * KEYS * PLACES, 3 * KEYS + 2
+"""New records of other keys that may pass one whose key has room: two rounds, and the records that were ready before.
+
+Under the rate, responses are small, and a key has one turn in a round.
+"""
 RULES = ({KEY_CONCURRENCY: str(PLACES)}, {KEY_LATEST: "true"}, {"share.key.order.enable": "true"}, {})
 
 
 def _key_of(value):
-    """After each burst of the key 0, the others send a few values."""
+    """After each burst of the other keys, the key 0 sends a few values."""
     number = int(value.split(b":")[1])
-    return b"%d" % (0 if number % 60 < 48 else number % KEYS)
+    return b"%d" % (1 + number % (KEYS - 1) if number % 60 < 57 else 0)
 
 
 class LimitedDeliveries(Deliveries):
@@ -65,7 +68,8 @@ class LimitedDeliveries(Deliveries):
 
     def _count_pass(self, served, name):
         """Only the leader knows of locks whose responses were lost."""
-        process = self.producer.cluster.leader_for_clients(self.producer.group)
+        cluster = self.producer.cluster
+        process = cluster.leader_for_clients(self.producer.group)
         queues = process.partitions[self.producer.group].shares.writer if process is not None and process.serving else None
         if queues is None:
             return
@@ -75,10 +79,11 @@ class LimitedDeliveries(Deliveries):
             run = queue.ledger.waiting.find(offset)
             is_due = offset >= queue.ledger.end_offset if run is None else not run.due_ms and not run.cause
             if key == served or not is_due or queue.holders([key]) != [-1]:
+                del self.passes[key]
                 continue
             self.passes[key] += 1
-            self.producer.cluster.counts["passed"] += 1
-            if self.passes[key] > PASSES_MAX:
+            cluster.counts["passed"] += 1
+            if self.passes[key] > (PACED_PASSES_MAX if cluster.has_rate and not cluster.healing else PASSES_MAX):
                 raise Broken(f"KeyStarves: {name} passes key {key!r} again")
 
 
