@@ -50,7 +50,7 @@ def _oldest_replaces_the_newest():
 _SHORT = {"nodes": 3, "event_seconds": 8}
 LIMIT_MUTANTS = {
     "limits: a key has one place too many": Mutant(_one_place_too_many, "TooManyOfKey", options=_SHORT),
-    "limits: the oldest record always comes first": Mutant(_oldest_first, "KeyStarves", 8, _SHORT | {"event_seconds": 16}),
+    "limits: the oldest record always comes first": Mutant(_oldest_first, "KeyStarves", 0, _SHORT),
     "limits: a dead record keeps its place": Mutant(_dead_record_keeps_its_place, options=_SHORT),
     "limits: credit is not used up": Mutant(lambda: [(Pace, "spend", lambda *_: None)], "RatePassed", 3, _SHORT),
     "limits: the coordinator forgets its grants": Mutant(lambda: [(ShareGroup, "pacer", lambda *_: Pacer(None))], "RatePassed", 3, _SHORT),

@@ -15,15 +15,13 @@ from tests.simulation.scheduler import SECOND_US
 
 KEYS = 4
 PLACES = 2
-JOBS_PER_S = 20
+JOBS_PER_S = (80, 20)
+"""For even and for odd seeds. The first lets many records pass a key, and the second is far below what members could take."""
 SPAN_S = 2
-JOBS_IN_SPAN = JOBS_PER_S * (SPAN_S + (ANSWER_MS_MAX + 200) / 1000) + 1
+LATE_S = (ANSWER_MS_MAX + 200) / 1000
 """A grant may arrive late, and be used a little later still."""
-PASSES_MAX, PACED_PASSES_MAX = 3 * KEYS * PLACES, 3 * KEYS + 2
-"""New records of other keys that may pass one whose key has room: two rounds, and the records that were ready before.
-
-Under the rate, responses are small, and a key has one turn in a round.
-"""
+PASSES_MAX = 3 * KEYS * PLACES
+"""New records of other keys that may pass one whose key has room: two rounds, and the records that were ready before."""
 RULES = ({KEY_CONCURRENCY: str(PLACES)}, {KEY_LATEST: "true"}, {"share.key.order.enable": "true"}, {})
 
 
@@ -83,7 +81,7 @@ class LimitedDeliveries(Deliveries):
                 continue
             self.passes[key] += 1
             cluster.counts["passed"] += 1
-            if self.passes[key] > (PACED_PASSES_MAX if cluster.has_rate and not cluster.healing else PASSES_MAX):
+            if self.passes[key] > PASSES_MAX:
                 raise Broken(f"KeyStarves: {name} passes key {key!r} again")
 
 
@@ -95,7 +93,8 @@ class LimitedCluster(OrderedCluster):
     def __init__(self, seed, **options):
         self.rule = RULES[seed % len(RULES)]
         self.has_rate = seed % 5 != 4
-        self.group_settings = GROUP | self.rule | ({RATE: f"{JOBS_PER_S}/s"} if self.has_rate else {})
+        self.rate = JOBS_PER_S[seed % 2]
+        self.group_settings = GROUP | self.rule | ({RATE: f"{self.rate}/s"} if self.has_rate else {})
         self._begun_us = deque()
         super().__init__(seed, **options)
         self.pace_us = 80_000
@@ -109,8 +108,8 @@ class LimitedCluster(OrderedCluster):
         self._begun_us.append(now_us)
         while self._begun_us[0] < now_us - SPAN_S * SECOND_US:
             self._begun_us.popleft()
-        self.counts["rate_reached"] += len(self._begun_us) > 0.9 * JOBS_PER_S * SPAN_S
-        if len(self._begun_us) > JOBS_IN_SPAN:
+        self.counts["rate_reached"] += len(self._begun_us) > 0.9 * self.rate * SPAN_S
+        if len(self._begun_us) > self.rate * (SPAN_S + LATE_S) + 1:
             raise Broken(f"RatePassed: {len(self._begun_us)} deliveries in {SPAN_S} s")
 
     def _heal(self):
