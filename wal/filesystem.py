@@ -11,7 +11,7 @@ import os
 import sys
 from typing import Protocol
 
-from chronik._base.errors import DataDirectoryError, DiskFullError
+from chronik._base.errors import DataDirectoryError, DiskFullError, is_disk_full
 from wal import system
 from wal.entry import Buffer
 from wal.settings import BLOCK_BYTES
@@ -295,7 +295,11 @@ class RealFileSystem:
                 f"{parent(path)} is in use by another process{whose}: stop it, or give this node its own data directory"
             ) from error
         system.truncate(fd, 0)
-        system.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+        try:
+            system.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+        except OSError as error:
+            if not is_disk_full(error):  # the id is only for the message above
+                raise
         return RealLock(fd)
 
     def random_bytes(self, count: int) -> bytes:

@@ -28,6 +28,7 @@ class WalSettings:
     piece. `cache_bytes`: entries kept in memory after they are in segments, for readers of the log's end. `reserve_bytes`: free space that segments
     never use; a full disk needs it for two more journal files, checkpoints and deletions. `checkpoint_segments_max`: sealed segments
     that a checkpoint lists itself; the others are in the catalog. `groups_per_step`: logs that background work visits in one turn of the event loop.
+    `headroom_bytes`: see `wal.headroom`.
     """
 
     journal_file_bytes: int = 32 << 20
@@ -44,6 +45,7 @@ class WalSettings:
     entry_overhead_bytes: int = 2048  # memory of an entry beside its payload, with the gaps it leaves; also limits full garbage collections
     overhead_bytes_max: int = 256 << 20  # of entries that are in no segment; above it, smaller pieces are written
     reserve_bytes: int = 96 << 20
+    headroom_bytes: int = 0
     checkpoint_segments_max: int = 1000
     groups_per_step: int = 500
     direct: bool = True

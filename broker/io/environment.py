@@ -20,6 +20,7 @@ from broker.remote.access import BucketAccess
 from raft.api import Clock, Disk
 from wal import system
 from wal.filesystem import FileSystem
+from wal.headroom import HEADROOM_BYTES
 from wal.settings import WalSettings
 from wal.tools.faults import file_system
 
@@ -70,7 +71,7 @@ def this_machine(loop: asyncio.AbstractEventLoop) -> Environment:
         files,
         lambda: NodeDisk(loop),
         grpc_network,
-        WalSettings(),
+        WalSettings(headroom_bytes=HEADROOM_BYTES),
         start_helper,
         time.thread_time,
         portion=this_memory().portion,

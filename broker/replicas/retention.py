@@ -66,6 +66,7 @@ class Retention:
         "_check_interval_ms",
         "_checks",
         "_counting",
+        "_disk_full",
         "_next_check_ms",
         "_next_round_ms",
         "_proposed",
@@ -80,8 +81,9 @@ class Retention:
         "topics",
     )
 
-    def __init__(self, check_interval_ms: int, wall_time_ms: Callable[[], int]) -> None:
-        """`check_interval_ms`: log.retention.check.interval.ms. `wall_time_ms`: `ClusterTime.passed_ms`."""
+    def __init__(self, check_interval_ms: int, wall_time_ms: Callable[[], int], disk_full: Callable[[], bool] = bool) -> None:
+        """`check_interval_ms`: log.retention.check.interval.ms. `wall_time_ms`: `ClusterTime.passed_ms`. While `disk_full`, each round checks."""
+        self._disk_full = disk_full
         self._check_interval_ms = check_interval_ms
         self._wall_time_ms = wall_time_ms
         self._next_round_ms = self._next_check_ms = 0
@@ -124,7 +126,7 @@ class Retention:
 
     def _begin_round(self, now_ms: int, partitions: Mapping[GroupId, Partition]) -> None:
         self._next_round_ms = now_ms + min(ROUND_MS, self._check_interval_ms)
-        self._checks = now_ms >= self._next_check_ms
+        self._checks = now_ms >= self._next_check_ms or self._disk_full()
         if self._checks:
             self._next_check_ms = now_ms + self._check_interval_ms
         self._round = list(partitions)

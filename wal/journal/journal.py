@@ -184,6 +184,16 @@ class Journal:
             self.free.append(file)
             self._retire_small()
 
+    def add_small(self, file: JournalFile) -> None:
+        """Add a new file of less than `file_bytes`, for a start on a full disk. It is used once."""
+        self.files.append(file)
+        self.free.append(file)
+
+    @property
+    def current_bytes(self) -> int:
+        """Size of the current file, at most `file_bytes`."""
+        return min(self.current.size, self.file_bytes) if self.current is not None else 0
+
     def widen(self) -> None:
         """Use wide files, from now until some generations after the next one."""
         self.file_bytes, self.reserve_bytes = WIDE * self.settings.journal_file_bytes, WIDE * self.settings.reserve_bytes

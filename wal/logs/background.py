@@ -11,11 +11,12 @@ from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint
 from wal.checkpoints.writer import CheckpointWriter
 from wal.disks import Disks
 from wal.filesystem import FileSystem
+from wal.headroom import Headroom
 from wal.journal.journal import Journal
 from wal.logs.checkpoint_draft import Checkpoints, Draft
 from wal.logs.flushes import Flushes
 from wal.logs.group_log import GroupLog
-from wal.logs.jobs import BackgroundJob, CheckpointJob, MakeFileJob, RemovalJob, SpaceJob, WriteBehindJob
+from wal.logs.jobs import BackgroundJob, CheckpointJob, HeadroomJob, MakeFileJob, RemovalJob, SpaceJob, WriteBehindJob
 from wal.logs.reclaim import Reclaim
 from wal.logs.stamps import Stamps
 from wal.logs.trash import Removals, Trash, TrashJob
@@ -26,6 +27,7 @@ class Store(Protocol):
     fs: FileSystem
     directory: str
     disks: Disks
+    headroom: Headroom
     disk_full: bool
     space_needed_bytes: int
 
@@ -59,6 +61,7 @@ class Background:
         self._trash = trash
         self._settings = journal.settings
         self._trash_last = False  # whether the last job was a step of the trash: unless the disk is full, they take turns with other work
+        self._file_refused = False  # whether a journal file has found no space since the last checkpoint was planned
         self.checkpoint_writer = CheckpointWriter(store.fs, store.directory, journal.settings.checkpoint_segments_max)
         self.running: BackgroundJob | None = None
         self.stamps: Stamps | None = None  # once the directory is open
@@ -85,6 +88,8 @@ class Background:
         disk_full = self._store.disk_full
         if self._checkpoints.deleted:
             self._checkpoints.want_for_deleted(self._removals.now_ms())
+        if disk_full and (job := self._plan_freeing()) is not None:
+            return job
         if self._flushes.large_file_bytes and not disk_full:
             size_bytes = self._flushes.take_file_order()
             if not self._journal.prefer(size_bytes):
@@ -98,10 +103,22 @@ class Background:
         if urgent and (job := self._plan_journal(busy, disk_full)) is not None:
             return job
         if disk_full:
-            return self._plan_write_behind(self._write_behind.releasing()) or self._plan_space()
+            return self._plan_space()
+        if not self._store.headroom.is_whole:
+            return self._planned(HeadroomJob(self._store.fs, self._store.directory, self._store.headroom))
         if self._write_behind.queued:
             return self._plan_write_behind(list(self._write_behind.queued))
         return self._plan_write_behind(self._write_behind.largest()) if self._store.holds_too_much() else None
+
+    def _plan_freeing(self) -> BackgroundJob | None:
+        """Work that frees a full disk. It goes before the journal's, which may fail until then."""
+        if self._file_refused and self._checkpoints.due and (checkpoint := self._checkpoint_step()) is not None:
+            return checkpoint
+        job = self._write_behind.plan_releasing(self._journal)
+        if job is None:
+            return None
+        job.headroom = self._store.headroom
+        return self._planned(job, partial(self._written_behind, job))
 
     def _plan_journal(self, busy: bool, disk_full: bool) -> BackgroundJob | None:
         """Create a journal file, empty old ones, or make a checkpoint."""
@@ -128,7 +145,7 @@ class Background:
         return not (self._flushes.starved or self._store.disk_full or self._checkpoints.due) and taken < journal.file_bytes // 2
 
     def _plan_space(self) -> BackgroundJob:
-        return self._planned(SpaceJob(self._store.fs, self._store.disks, self._store.space_needed_bytes))
+        return self._planned(SpaceJob(self._store.fs, self._store.disks, self._store.headroom, self._store.space_needed_bytes))
 
     def _plan_pause(self) -> BackgroundJob:
         """A job that does nothing. The event loop runs before the next step, and the driver starts a flush if one is due."""
@@ -159,6 +176,8 @@ class Background:
             self._trash.finish(job)
         elif isinstance(job, CheckpointJob):
             self._checkpoints.failed()
+        elif isinstance(job, MakeFileJob):
+            self._file_refused = True
 
     def _plan_trash(self) -> BackgroundJob | None:
         job = self._trash.next_job(None if self._store.disk_full else self._removals.now_ms())
@@ -166,13 +185,14 @@ class Background:
 
     def _plan_removal(self) -> BackgroundJob:
         job = self._removals.next_job()
+        job.headroom = self._store.headroom
         return self._planned(job, partial(self._removals.complete, job))
 
     def _plan_widening(self) -> BackgroundJob:
         """Check that the disk has room for two wide files and their reserve. Otherwise it counts as full, and the large entry waits."""
         self._flushes.wide_wanted = False
         needed_bytes = self._settings.widening_bytes
-        job = SpaceJob(self._store.fs, self._store.disks, needed_bytes)
+        job = SpaceJob(self._store.fs, self._store.disks, self._store.headroom, needed_bytes)
         job.size_bytes = needed_bytes - self._journal.reserve_bytes
         return self._planned(job, self._journal.widen)
 
@@ -193,16 +213,12 @@ class Background:
         if job is None:
             return None
         job.reserve_bytes = self._journal.reserve_bytes
-        if self._store.disk_full:
-            job.reserve_bytes = job.reserve_bytes * 2 // 3  # the rest is for deletions, which need these pieces
+        return self._planned(job, partial(self._written_behind, job))
 
-        def complete(job: WriteBehindJob = job) -> None:
-            self._write_behind.complete(job)
-            self._checkpoints.wanted |= any(
-                task.state is not None and log.durable.has_released() for log, task in zip(job.logs, job.tasks, strict=True)
-            )
-
-        return self._planned(job, complete)
+    def _written_behind(self, job: WriteBehindJob) -> None:
+        self._write_behind.complete(job)
+        begun = [log.durable for log, task in zip(job.logs, job.tasks, strict=True) if task.state is not None]
+        self._checkpoints.wanted |= any(durable.has_released() or durable.segments.obsolete for durable in begun)
 
     # Checkpoint
 
@@ -242,6 +258,8 @@ class Background:
         replay, paths = checkpoint.replay_generation, list(unsynced)
         job = CheckpointJob(self.checkpoint_writer, checkpoint, draft.sealed, paths, draft.raft_files)
         job.stamps = self.stamps
+        job.headroom = self._store.headroom
+        self._file_refused = False
 
         def complete() -> None:
             for path in paths:

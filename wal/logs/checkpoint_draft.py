@@ -150,7 +150,8 @@ class Draft:
         if captured is None:
             return
         state, incarnation = captured
-        if log.incarnation == incarnation and state.index <= log.flushed_index and not log.reset_pending:
+        is_skipped = log.durable.applied is not None and state.index < log.durable.applied.index  # see `WriteBehind.plan_releasing`
+        if log.incarnation == incarnation and state.index <= log.flushed_index and not log.reset_pending and not is_skipped:
             log.durable.applied = state
             log.applied_floor = max(log.applied_floor, state.index)
             log.advance_start()

@@ -132,7 +132,7 @@ class Flushes:
         journal, settings = self._journal, self._journal.settings
         if len(journal.files) < settings.journal_files:
             return 0
-        return self._reclaim.reserve_bytes + journal.file_bytes // 16
+        return self._reclaim.reserve_bytes + journal.current_bytes // 16
 
     def _take(self) -> tuple[list[GroupFrames], int, int]:
         """Take frames for one flush: (frames by group, bytes, number of frames)."""

@@ -507,6 +507,19 @@ class GroupLog:
         starts = self.starts
         return starts[0] if starts and not self.reset_pending and starts[0].state.index == self.durable.segments.written_index else None
 
+    def released_start(self) -> StartState | None:
+        """The state of the last requested segment before which all entries are flushed, and all records are durably deleted."""
+        if self.reset_pending:
+            return None
+        for start in reversed(self.starts):
+            state = start.state
+            if state.index > self.writable_index or state.next_offset > self.durable.start_offset:
+                continue
+            is_due = state.index == self.durable.segments.written_index
+            if is_due or self._entries[self._place(state.index)].index == state.index:  # a range is never split
+                return state
+        return None
+
     def writable_entries(self, max_bytes: int) -> list[Entry]:
         """Entries for the next piece: up to `max_bytes`, at least one if any is writable."""
         start = self._place(self.durable.segments.written_index + 1)

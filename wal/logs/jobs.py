@@ -7,6 +7,7 @@ buffer.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Set
+from contextlib import nullcontext
 from typing import Final
 
 from chronik._base.errors import DiskFullError, FlushError, TemporaryError, is_disk_full, is_temporary
@@ -17,6 +18,7 @@ from wal.disks import Disks
 from wal.entry import Buffer, GroupId
 from wal.filesystem import File, FileSystem, check_space, parent
 from wal.frame import Item
+from wal.headroom import Headroom
 from wal.journal.journal import BlockHeader, JournalFile, make_journal_file, pack_block, padded
 from wal.logs.early import EarlyWrites, Withdrawal
 from wal.logs.group_log import GroupLog
@@ -123,15 +125,16 @@ class BackgroundJob:
     """Base of background jobs: converts temporary errors into TemporaryError, and measures the free space.
 
     `failure`: that error; the loop thread sees it and plans the work again. `root`: a path on the disk that the job writes to.
-    `disks`: all that are measured; None: only that one.
+    `disks`: all that are measured; None: only that one. `headroom`: set for a job that frees space, and may borrow it.
     """
 
-    __slots__ = ("_complete", "disks", "failure", "free_bytes", "fs", "root", "size_bytes")
+    __slots__ = ("_complete", "disks", "failure", "free_bytes", "fs", "headroom", "root", "size_bytes")
 
     def __init__(self, fs: FileSystem, root: str) -> None:
         self.fs = fs
         self.root = root
         self.disks: Disks | None = None
+        self.headroom: Headroom | None = None
         self.size_bytes = 0
         self.failure: TemporaryError | None = None
         self.free_bytes = 0
@@ -143,7 +146,8 @@ class BackgroundJob:
 
     def run(self) -> None:
         try:
-            self.work()
+            with nullcontext() if self.headroom is None else self.headroom.lent():
+                self.work()
             self.free_bytes = self.fs.free_bytes(self.root) if self.disks is None else self.disks.free_bytes()
         except TemporaryError as temporary:
             self.failure = temporary
@@ -311,16 +315,34 @@ class RemovalJob(BackgroundJob):
                 self.fs.rename(source, target)
 
 
+class HeadroomJob(BackgroundJob):
+    """Create the headroom, or take back what was lent."""
+
+    __slots__ = ("_headroom",)
+
+    def __init__(self, fs: FileSystem, root: str, headroom: Headroom) -> None:
+        super().__init__(fs, root)
+        self._headroom = headroom
+
+    def work(self) -> None:
+        self._headroom.refill()
+        if not self._headroom.is_whole:
+            raise DiskFullError(f"{self.root}: the disk is full: records are refused until there is space: free some")
+
+
 class SpaceJob(BackgroundJob):
-    """Check whether there is enough space again."""
+    """Take back the headroom as far as possible, and check whether there is enough space again."""
 
-    __slots__ = ("_measured", "_needed_bytes")
+    __slots__ = ("_headroom", "_measured", "_needed_bytes")
 
-    def __init__(self, fs: FileSystem, disks: Disks, needed_bytes: int) -> None:
+    def __init__(self, fs: FileSystem, disks: Disks, headroom: Headroom, needed_bytes: int) -> None:
         super().__init__(fs, disks.directory)
+        self._headroom = headroom
         self._measured = disks
         self._needed_bytes = needed_bytes
 
     def work(self) -> None:
+        if not self._headroom.is_whole:
+            self._headroom.refill()
         space = self._measured.tightest()
         check_space(self.fs, space.path, self._needed_bytes - space.credit_bytes, ACCEPT_AGAIN)

@@ -19,7 +19,8 @@ from wal.disks import Disks
 from wal.entry import GroupId
 from wal.filesystem import FileSystem, Lock
 from wal.frame import Control, FrameKind
-from wal.journal.journal import Journal, JournalFile, make_journal_file
+from wal.headroom import Headroom
+from wal.journal.journal import Journal, JournalFile, make_journal_file, padded
 from wal.journal.mark import open_mark
 from wal.logs.background import Background
 from wal.logs.checkpoint_draft import Checkpoints
@@ -36,6 +37,11 @@ from wal.segments.read_job import SegmentAccess
 from wal.segments.rewriting import SegmentFiles
 from wal.segments.segment import Describe
 from wal.settings import IDLE_ENTRIES, WalSettings
+
+KEPT_SHARE = 8
+"""On a full disk, records leave one part in so many of the last journal file to votes, commands and `__meta`."""
+SMALL_FILES = 8
+"""The headroom holds so many of the small journal files with which a node starts on a full disk."""
 
 
 def no_timestamps(_: object) -> int:
@@ -57,6 +63,7 @@ class WalStore:
         self.directory = directory
         self.settings = settings
         self.disks = Disks(fs, directory, settings)
+        self.headroom = Headroom(fs, self.disks, settings.headroom_bytes)
         self._logs: dict[GroupId, GroupLog] = {}
         self.groups = cast(dict[GroupId, api.GroupLog], self._logs)
         self.quarantined: dict[GroupId, api.GroupLog] = {}
@@ -106,6 +113,7 @@ class WalStore:
         opened = open_directory(self.fs, self.directory, self.settings)
         self._lock = opened.lock
         try:
+            self.headroom.release()  # for the files that a start writes
             scan, checkpoint = opened.scan, opened.checkpoint
             journal = self._journal
             journal.salt = opened.salt
@@ -143,11 +151,11 @@ class WalStore:
                 journal.add(file)
             journal.mark = open_mark(self.fs, self.directory, opened.salt)
             if not journal.free:
-                journal.add(self._make_file())
+                self._add_first_file()
+            self.note_space(self.disks.free_bytes())  # on a full disk, old journal files are emptied in another way
             self._flushes.enter_next()
             self._seal_recovered()
             self._trash.recover()
-            self.note_space(self.disks.free_bytes())
         except BaseException:
             self._close_files()
             raise
@@ -158,9 +166,18 @@ class WalStore:
         seal.run()
         seal.complete()
 
-    def _make_file(self) -> JournalFile:
+    def _add_first_file(self) -> None:
+        """Without space for an ordinary file and the headroom, make a small one. It is enough for elections and deletions."""
+        journal, headroom_bytes = self._journal, self.settings.headroom_bytes
+        is_short = self.fs.free_bytes(journal.directory) < journal.file_bytes + headroom_bytes
+        if headroom_bytes and is_short and "journal" not in self.disks.apart:
+            journal.add_small(self._make_file(padded(headroom_bytes // SMALL_FILES)))
+        else:
+            journal.add(self._make_file(journal.file_bytes))
+
+    def _make_file(self, size_bytes: int) -> JournalFile:
         journal = self._journal
-        return make_journal_file(self.fs, journal.directory, journal.next_file_number(), journal.file_bytes, self.settings.direct)
+        return make_journal_file(self.fs, journal.directory, journal.next_file_number(), size_bytes, self.settings.direct)
 
     def close(self) -> None:
         """Write committed entries behind, make a checkpoint and release the directory. Blocks. After a failure it only closes files."""
@@ -262,6 +279,20 @@ class WalStore:
 
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= self.memory_limit_bytes * 3 // 4
+
+    def has_room_for(self, size_bytes: int) -> bool:
+        if not self.disk_full:
+            return True
+        journal = self._journal
+        fits = bool(journal.free) or journal.room - size_bytes >= journal.current_bytes // KEPT_SHARE
+        return fits and self.memory_bytes <= self.memory_limit_bytes
+
+    def is_journal_full(self) -> bool:
+        if not self.disk_full:
+            return False
+        journal = self._journal
+        is_running_out = not journal.free and journal.room < journal.file_bytes // KEPT_SHARE
+        return is_running_out or self.memory_is_short()
 
     def holds_too_much(self) -> bool:
         """Whether entries should be written behind before they fill a piece."""

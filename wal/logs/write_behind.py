@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from chronik._base.errors import check
+from wal.api import AppliedState, StartState
 from wal.disks import Disks
 from wal.entry import Entry
 from wal.filesystem import FileSystem
@@ -88,9 +89,33 @@ class WriteBehind:
         del self._uncompared[:count]
         return heapq.nlargest(JOB_GROUPS, logs, key=lambda log: log.writable_bytes)
 
-    def releasing(self) -> list[GroupLog]:
-        """Logs that could delete segments if their next one was written."""
-        return [log for log in self.queued if log.starts and log.starts[0].state.next_offset <= log.start_offset]
+    def plan_releasing(self, journal: Journal) -> WriteBehindJob | None:
+        """For a full disk: begin the segments after which all earlier ones can be deleted. The entries before them are skipped, not written."""
+        job = WriteBehindJob(self._fs, self._disk, self._writer, self._describe, self._settings)
+        job.reserve_bytes = 0
+        for log in list(self.queued):
+            if len(job.tasks) >= JOB_GROUPS:
+                break
+            state = log.released_start()
+            if state is None:
+                continue
+            del self.queued[log]
+            log.is_queued = False
+            if log.early:
+                self._plan_early(job, log, journal, urgent=True)
+            else:
+                task = self.running[log] = self._plan_start(log, state, journal.generation)
+                job.add(log, task)
+        return job if job.tasks or job.withdrawals else None
+
+    def _plan_start(self, log: GroupLog, state: StartState, generation: int) -> PieceTask:
+        segments = log.durable.segments
+        number = segments.coming = segments.coming or segments.reserve()
+        header = SegmentHeader(log.key[0], log.partition, number, state.index + 1, state.next_offset, state.term, log.topic)
+        task = PieceTask(f"{self._directory}/wal/{folder_name(log.topic)}", log.key, [], (number, BLOCK_BYTES, 0), header, state)
+        task.generation = generation
+        log.taken_index = max(log.taken_index, state.index)
+        return task
 
     def plan(self, logs: Sequence[GroupLog], journal: Journal, urgent: bool) -> WriteBehindJob | None:
         """Plan the next step for each of `logs`, within the limits of one job. `urgent`: committed entries cannot wait for later ones."""
@@ -173,6 +198,8 @@ class WriteBehind:
         segments = durable.segments
         entries = task.entries
         number, position, _ = task.place
+        if task.state is not None and task.state.index > segments.written_index:
+            self._skip(log, task.state.index)
         if task.header is not None:
             if segments.active is not None:
                 segments.sealed.append(segments.active)
@@ -210,6 +237,17 @@ class WriteBehind:
             durable.begin = None
             log.advance_start()
         self.queue_again(log)
+
+    def _skip(self, log: GroupLog, index: int) -> None:
+        """The log begins anew after `index`, as after a snapshot. Until the next checkpoint, recovery uses the old files and the journal."""
+        durable = log.durable
+        segments = durable.segments
+        log.starts = [start for start in log.starts if start.state.index >= index]
+        state = log.starts[0].state
+        self._release_memory(log, log.between(segments.written_index + 1, index))
+        segments.reset(index, state.term, state.next_offset)
+        if durable.applied is None or durable.applied.index < index:
+            durable.applied = AppliedState(index, state.data)  # recovery could not apply the skipped entries to an earlier state
 
     def _release_memory(self, log: GroupLog, entries: Sequence[Entry]) -> None:
         """`entries` are in a segment now: keep them in memory only as long as the cache has room."""

@@ -101,7 +101,7 @@ class Member:
 
         self.remote = Remote(base)
         self.transactions, self.coordination = self._coordinators(base)
-        self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.time.passed_ms)
+        self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.time.passed_ms, lambda: base.store.disk_full)
         self._large_batches = LargeBatches(base.controller, base.image, base.tasks)
         self._tier_settings = TierSettings(config.remote.url)
         context = self._partition_context(base)
@@ -194,7 +194,7 @@ class Member:
             overfull=lambda: memory.pending_bytes > 2 * memory.pending_bytes_max,
             large_batch_error=lambda size_bytes: self._large_batches.ask() or space_error(store, base.troubles, size_bytes),
             check_retention=self.retention.check_soon,
-            journal_full=lambda: store.disk_full and store.memory_is_short(),
+            journal_full=store.is_journal_full,
             remote=Reads(self.remote.cache, base.clock, base.tasks, base.troubles),
         )
 

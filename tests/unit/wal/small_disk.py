@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 from random import Random
+from typing import cast
 
 from chronik._base.errors import TemporaryError
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, open_store
 from wal.api import AppliedState
 from wal.entry import group_id
+from wal.logs.group_log import GroupLog
 from wal.settings import WalSettings
 
 RESERVE = 128 << 10
@@ -44,6 +46,14 @@ class Disk:
                     self.refused.append(error)
                 else:
                     background.complete()
+
+    def restart(self) -> None:
+        """After a power failure."""
+        self.fs.crash(Random(1), "none")
+        self.store = open_store(self.fs, self.store.settings)
+        self.log = cast(GroupLog, self.store.groups[self.log.group_id])
+        self.log.capture_state = lambda: AppliedState(self.log.committed_index, b"state")
+        self.work()
 
     def fill(self) -> None:
         """Append entries until they are refused."""

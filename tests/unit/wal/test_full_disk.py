@@ -9,14 +9,18 @@ import pytest
 
 from chronik._base.errors import DiskFullError, WalError
 from cli.exits import Exit, explain
+from tests.memory_filesystem import Keep as Keeping
 from tests.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, open_store, payloads
 from tests.unit.wal.small_disk import RESERVE, SETTINGS, Disk
 from wal.api import AppliedState
 from wal.entry import Buffer, group_id
+from wal.logs.group_log import GroupLog
 from wal.logs.store import WalStore
+from wal.settings import WalSettings
 
 ONE_SEGMENT = replace(SETTINGS, segment_bytes=1 << 20)
+WITH_HEADROOM = replace(ONE_SEGMENT, headroom_bytes=128 << 10, journal_file_bytes=64 << 10)
 
 
 def test_a_piece_that_would_reach_into_the_reserve_waits_for_the_space_that_it_names() -> None:
@@ -74,6 +78,78 @@ def test_deleted_records_of_the_active_segment_free_a_full_disk() -> None:
     log.release(log.next_offset)
     disk.work(60)
     assert disk.segment_bytes() < written // 4 and not disk.store.disk_full
+
+
+def delete_records(disk: Disk) -> None:
+    """Delete all records, and begin a segment as retention does then."""
+    assert disk.log.start_segment(AppliedState(disk.log.committed_index, b"state"))
+    disk.log.release(disk.log.next_offset)
+
+
+def filled(settings: WalSettings) -> Disk:
+    """A full disk without a free byte, and with committed entries that are in no segment."""
+    disk = Disk(700 << 10, settings)
+    disk.fill()
+    add(disk.log, 20, 1000)
+    disk.work()
+    assert disk.log.writable_bytes > 20_000
+    disk.fs.faults.free_bytes = 0
+    return disk
+
+
+def test_deleted_records_that_are_in_no_segment_are_never_written() -> None:
+    disk = filled(ONE_SEGMENT)
+    disk.fs.faults.free_bytes = 12 << 10
+    delete_records(disk)
+    disk.work(60)
+    assert not disk.store.disk_full and disk.store.memory_bytes == 0 and disk.segment_bytes() <= 8 << 10
+
+
+@pytest.mark.parametrize("keep", ["none", "random", "all"])
+@pytest.mark.parametrize("steps", range(9))
+def test_a_crash_while_deleted_records_are_skipped_loses_no_later_entry(steps: int, keep: Keeping) -> None:
+    disk = filled(WITH_HEADROOM)
+    log, deleted = disk.log, disk.log.last_index
+    add(log, 3, 100)
+    kept = payloads(log, deleted + 1)
+    assert log.start_segment(AppliedState(deleted, b"state"))
+    log.release(2 * deleted)
+    disk.work(1 + steps)
+    disk.fs.crash(Random(steps), keep)
+    again = open_store(disk.fs, WITH_HEADROOM).groups[log.group_id]
+    assert isinstance(again, GroupLog) and (again.quarantined, again.start_offset) == ("", 2 * deleted)
+    assert payloads(again, again.first_index)[-3:] == kept
+    assert again.first_index <= 1 + (again.applied_state.index if again.applied_state else 0), "the state can be brought up to date"
+
+
+@pytest.mark.parametrize("restarts", [0, 1, 3])
+@pytest.mark.parametrize("whole_log", [False, True])
+def test_a_disk_without_a_free_byte_is_freed(whole_log: bool, restarts: int) -> None:
+    disk = filled(WITH_HEADROOM)
+    for _ in range(restarts):
+        disk.restart()
+        disk.fs.faults.free_bytes = 0
+    if whole_log:
+        disk.store.delete_group(disk.log.group_id)
+    else:
+        delete_records(disk)
+    disk.work(100)
+    assert not disk.store.disk_full and not disk.store.is_removing(disk.log.group_id)
+    assert disk.fs.size("/d/headroom") == WITH_HEADROOM.headroom_bytes
+
+
+def test_records_leave_the_end_of_a_journal_that_cannot_grow_to_deletions() -> None:
+    disk = Disk(700 << 10, WITH_HEADROOM)
+    add(disk.log, 4, 1000)
+    disk.fs.faults.free_bytes = 0
+    disk.work()
+    assert disk.store.disk_full and not disk.store.is_journal_full()
+    while disk.store.has_room_for(100):
+        add(disk.log)
+        disk.work()
+    disk.store.delete_group(disk.log.group_id)
+    disk.work(50)
+    assert not disk.store.is_removing(disk.log.group_id)
 
 
 class Keep:
