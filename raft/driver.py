@@ -101,7 +101,7 @@ class Driver:
         self.elections = Elections(context, self.groups, world.random, self.post, self._backlog, events.on_peer_silent)
         self.flushing = Flushing(context, self.groups, store, self.post, events.on_flush, settings.gather_ms)
         self._sessions = Sessions(context, self.groups, self.post, self.elections, self._backlog, world.network, events)
-        receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events)
+        receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events, store)
         self.ask = receiving.ask
         # Methods of `raft.api.NetworkHandler`, bound directly to save a call per message.
         self.on_request: Callable[[int, Lane, memoryview], None] = receiving.on_request

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from chronik._base.errors import TemporaryError
+from chronik._base.errors import DiskFullError, TemporaryError
 from raft.context import Context
 from raft.core.message import Message, MessageType
 from raft.group import RaftGroup
@@ -218,11 +218,11 @@ class Flushing:
             self._context.disk.submit_background(job, lambda error: self._background_done(job, error))
 
     def _report(self, error: TemporaryError) -> None:
-        """Log why background work waits, at most once a minute."""
+        """Log why background work waits, at most once a minute. Health shows a full disk already, and only as long as it lasts."""
         now = self._clock.now_ms()
         if now >= self._report_at_ms:
             self._report_at_ms = now + REPORT_EVERY_MS
-            log.error("%s", error)
+            log.error("%s", error, extra={"in_health": isinstance(error, DiskFullError)})
 
     def _background_done(self, job: Job, error: BaseException | None) -> None:
         context = self._context

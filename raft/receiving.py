@@ -12,11 +12,13 @@ from raft.api import DriverEvents, Lane
 from raft.context import Context
 from raft.core.core import Role
 from raft.core.message import Message, MessageType
+from raft.declining import Declining
 from raft.elections import Elections
 from raft.group import RaftGroup
 from raft.peer import Peer
 from raft.post import Post
 from raft.wire import Batch, NodeIdentity, WireError, decode_batch
+from wal.api import WalStore
 from wal.entry import GroupId
 
 log = logging.getLogger("chronik_raft")
@@ -42,6 +44,7 @@ class Receiving:
         post: Post,
         elections: Elections,
         events: DriverEvents,
+        store: WalStore,
     ) -> None:
         self._context = context
         self._cluster_id = cluster_id
@@ -49,6 +52,8 @@ class Receiving:
         self._post = post
         self._elections = elections
         self._events = events
+        self._store = store
+        self._declining = Declining(context, groups, store, post)
 
     def on_request(self, node: int, lane: Lane, data: memoryview) -> None:
         """A message on the session that the peer opened. Raises WireError if it is not a valid message of this peer."""
@@ -130,6 +135,8 @@ class Receiving:
     def _step_request(self, group: RaftGroup, peer: Peer, message: Message) -> None:
         if group.log.quarantined:
             return  # a damaged replica may have lost its votes and acknowledgements: it does not respond, as if it were down
+        if self._store.disk_full and message.type == MessageType.APPEND and self._declining.maybe_decline(group, message):
+            return
         core, kind, elections = group.core, message.type, self._elections
         if kind == MessageType.HEARTBEAT_RESPONSE:
             # On the session that the peer opened this means: the peer no longer leads this group.

@@ -1,0 +1,151 @@
+"""The remedies of docs/operations/disk-full.md on small file systems that are really full. Needs root, to mount them."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.integration.commands import ctl
+from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of
+from tests.processes import NodeProcess, ProcessCluster, wait_until
+
+pytestmark = pytest.mark.slow
+
+MIB = 1 << 20
+DISK_MIB = 400
+VALUE = os.urandom(900_000)
+REMEDIES = {
+    "records": "topic delete-records orders --all --yes",
+    "retention": "topic alter orders --config retention.ms=1000",
+    "topic": "topic delete orders --yes",
+}
+OF_A_BUSY_MACHINE = {"disk_slow", "loop_stalled", "cpu_limping", "disk_limping"}
+
+
+@contextmanager
+def on_small_disks(directory: Path, sizes_mib: Sequence[int]) -> Iterator[ProcessCluster]:
+    """A node for each size; with 0 it uses the machine's disk."""
+    cluster = ProcessCluster(directory, len(sizes_mib))
+    with ExitStack() as stack:
+        for node, size_mib in zip(cluster.nodes.values(), sizes_mib, strict=True):
+            data = node.directory / "data"
+            data.mkdir(parents=True)
+            if size_mib:
+                try:
+                    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", data], check=True, capture_output=True)
+                except (OSError, subprocess.CalledProcessError):
+                    pytest.skip("needs root, to mount file systems")
+                stack.callback(subprocess.run, ["umount", "--lazy", data], check=True)
+        yield stack.enter_context(cluster)
+        assert not cluster.surprises()
+
+
+def problems(node: NodeProcess) -> set[str]:
+    return {problem["code"] for problem in json.loads(node.get("/health")[1]).get("problems", [])} - OF_A_BUSY_MACHINE
+
+
+def is_full(node: NodeProcess) -> bool:
+    return "chronik_wal_disk_full 1.0" in node.get("/metrics")[1]
+
+
+def send_until_full(cluster: ProcessCluster, nodes: Sequence[NodeProcess]) -> None:
+    """A runaway sender. What it has not delivered by then is given up."""
+    producer = producer_of(cluster)
+
+    def all_full() -> bool:
+        for _ in range(16 - len(producer)):
+            producer.produce("orders", VALUE, partition=0)
+        producer.poll(0)
+        return all(map(is_full, nodes))
+
+    wait_until("full disks", all_full)
+    producer.purge()
+    producer.flush(0)
+
+
+def take_last_byte(node: NodeProcess) -> None:
+    """As another program would."""
+    with open(node.directory / "data" / "of-another-program", "ab", buffering=0) as file, suppress(OSError):
+        while True:
+            file.write(bytes(MIB))
+
+
+def check_recovers(cluster: ProcessCluster) -> None:
+    for node in cluster.nodes.values():
+        wait_until(f"node {node.node} to be healthy", lambda node=node: not problems(node))  # type: ignore[misc]
+        assert disk_bytes(node, "orders") < 32 * MIB
+    assert produce(producer_of(cluster), "kept", [b"after"]) == [1]
+    assert consume(cluster, "kept", 2) == [b"before", b"after"]
+
+
+def make_topics(cluster: ProcessCluster) -> None:
+    for topic in ("orders", "kept"):
+        make_topic(cluster, topic, replicas=len(cluster.nodes))
+    produce(producer_of(cluster), "kept", [b"before"])
+
+
+def restart(cluster: ProcessCluster) -> None:
+    cluster.stop()
+    for node in cluster.nodes.values():
+        take_last_byte(node)
+        node.start()
+    for node in cluster.nodes.values():
+        wait_until(f"node {node.node} to serve", lambda node=node: node.get("/health/ready?exclude=disk_full")[0] == 200)  # type: ignore[misc]
+
+
+@pytest.mark.parametrize(
+    ("remedy", "nodes", "trouble"),
+    [
+        ("records", 3, "restart"),
+        ("retention", 1, "no byte left"),
+        *(
+            pytest.param(*case, marks=pytest.mark.long)
+            for case in [("records", 1, "full"), ("retention", 3, "restart"), ("topic", 3, "no byte left"), ("topic", 1, "restart")]
+        ),
+    ],
+)
+def test_a_remedy_frees_the_disks_of_all_nodes(tmp_path: Path, remedy: str, nodes: int, trouble: str) -> None:
+    with on_small_disks(tmp_path, [DISK_MIB] * nodes) as cluster:
+        make_topics(cluster)
+        send_until_full(cluster, list(cluster.nodes.values()))
+        if trouble == "restart":
+            restart(cluster)
+        if trouble != "full":
+            for node in cluster.nodes.values():
+                take_last_byte(node)
+        assert "disk_full" in problems(cluster.nodes[1])
+        ctl(cluster, f"{REMEDIES[remedy]} --timeout 120")
+        check_recovers(cluster)
+
+
+@pytest.mark.parametrize("remedy", ["records", pytest.param("topic", marks=pytest.mark.long)])
+def test_a_remedy_reaches_a_follower_that_has_been_full_for_long(tmp_path: Path, remedy: str) -> None:
+    with on_small_disks(tmp_path, [0, 0, DISK_MIB]) as cluster:
+        make_topics(cluster)
+        send_until_full(cluster, [cluster.nodes[3]])
+        producer = producer_of(cluster)
+        for _ in range(10):
+            produce(producer, "orders", [VALUE] * 30)  # more than its journal and its reserve could hold
+        ctl(cluster, f"{REMEDIES[remedy]} --timeout 120")
+        wait_until("space on the follower", lambda: not is_full(cluster.nodes[3]))
+        for node in cluster.nodes.values():
+            wait_until(f"node {node.node} to be healthy", lambda node=node: not problems(node))  # type: ignore[misc]
+        assert disk_bytes(cluster.nodes[3], "orders") < MIB
+
+
+@pytest.mark.long
+def test_a_full_follower_catches_up_when_its_disk_is_made_larger(tmp_path: Path) -> None:
+    with on_small_disks(tmp_path, [0, 0, DISK_MIB]) as cluster:
+        make_topics(cluster)
+        follower = cluster.nodes[3]
+        send_until_full(cluster, [follower])
+        produce(producer_of(cluster), "orders", [VALUE] * 120)
+        subprocess.run(["mount", "-o", f"remount,size={2 * DISK_MIB}m", follower.directory / "data"], check=True)
+        wait_until("the records on the follower", lambda: disk_bytes(follower, "orders") > disk_bytes(cluster.nodes[1], "orders") - 8 * MIB)
+        wait_until("health", lambda: not problems(follower))
