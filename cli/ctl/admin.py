@@ -196,11 +196,11 @@ class Admin:
 
     def get(self, path: str) -> Any:
         """GET `path` and return its data. Raises CommandError with the node's message if it refuses."""
-        return _checked(self.ask(path))
+        return checked(self.ask(path))
 
     def post(self, path: str, body: Mapping[str, Any]) -> Any:
         """Request a change and return its result. Raises CommandError with the node's message if it refuses."""
-        return _checked(self.ask(path, body))
+        return checked(self.ask(path, body))
 
     def metrics(self) -> Metrics:
         """All values of /metrics."""
@@ -237,7 +237,8 @@ def _node_id(admin: Admin) -> int | None:
     return found
 
 
-def _checked(reply: Reply) -> Any:
+def checked(reply: Reply) -> Any:
+    """The data of a response. Raises CommandError with the node's message if it is a refusal."""
     if reply.status < 400:
         return reply.data
     error: Mapping[str, Any] = reply.data if isinstance(reply.data, dict) else {}

@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+import time
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from cli.ctl.command import ADMIN_CHANGE, Answer, Exit, Session, command
+
+if TYPE_CHECKING:
+    from cli.ctl.admin import Admin
+
+NOT_YET = ("not_joined", "node_unreachable", "not_caught_up")
+REQUEST_TIMEOUT_S = 30.0
+"""A node waits up to 10 s itself before it says why the new one is missing."""
+POLL_S = 0.5
 
 NodeArgument = Annotated[int, typer.Argument(help="Id of the node.", show_default=False)]
 NodeOption = Annotated[int, typer.Option("--node-id", help="Id of the node.", show_default=False)]
@@ -64,14 +73,28 @@ def add_voter(
 ) -> Answer:
     """Wait until a new node has joined and votes.
 
-    Start the node first, with an empty data directory, its own node_id, and seed_nodes.
+    Start the node with an empty data directory, its own node_id, and seed_nodes. This waits for it for --timeout seconds.
     """
-    admin = session.admin()
+    session.admin()  # raises if the flags name no admin port of the cluster
+    admin = session.admin(max(session.timeout_s, REQUEST_TIMEOUT_S))
+    end = time.monotonic() + session.timeout_s
     if address and ":" not in address:
         address += ":9093"
-    admin.post("/admin/cluster/add-learner", {"node_id": node_id, "addr": address})
-    found = admin.post("/admin/cluster/promote", {"node_id": node_id})
+    _post_until(end, admin, "/admin/cluster/add-learner", {"node_id": node_id, "addr": address})
+    found = _post_until(end, admin, "/admin/cluster/promote", {"node_id": node_id})
     return Answer(found, [f"node {node_id} is a {found['state']}"])
+
+
+def _post_until(end: float, admin: Admin, path: str, body: dict[str, Any]) -> Any:
+    """Repeat a request while the new node is not that far yet. After `end`, raises CommandError with the reason."""
+    from cli.ctl.admin import checked
+
+    while True:
+        reply = admin.ask(path, body)
+        is_early = isinstance(reply.data, dict) and reply.data.get("error") in NOT_YET
+        if not is_early or time.monotonic() >= end:
+            return checked(reply)
+        time.sleep(POLL_S)
 
 
 def unregister(session: Session, node_id: NodeArgument, force: ForceFlag = False, yes: YesFlag = False) -> Answer:
