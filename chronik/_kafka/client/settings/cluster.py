@@ -5,9 +5,11 @@ Precedence: a single setting, the URL, the properties file, tokens in the enviro
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from functools import cached_property
+from pathlib import Path
 from ssl import SSLContext
 from typing import Any
 
@@ -18,6 +20,7 @@ from chronik._kafka.client.errors import Cause
 from chronik._kafka.client.settings.addresses import addresses_of
 from chronik._kafka.client.settings.errors import SettingError, reading
 from chronik._kafka.client.settings.logins import PASSWORD, read_login
+from chronik._kafka.client.settings.renewing import RenewingContext
 from chronik._kafka.client.settings.tls import tls_of_options
 from chronik._kafka.client.settings.url import ClusterUrl, is_url, read_url
 from chronik._kafka.security.client_access import ClientAccess, client_context, request_grant
@@ -29,6 +32,7 @@ from chronik._values.text import bare
 
 SYSTEM = "system"
 """In place of a file: the authorities of this machine."""
+READ_STORES_S = 5
 _NO_URL = ClusterUrl([], None, None, None, None)
 
 AskPassword = Callable[[str], str]
@@ -97,7 +101,7 @@ class ClusterSettings:
             return self._tls_of_files(options or {})
         if self.file is not None and self.file.tls:
             try:
-                return client_context(self.file)
+                return _tls_of_properties(self.file, read_path(str(self.client_file)).absolute())
             except (OSError, ValueError) as error:
                 raise SettingError("{client_file}: its key store or trust store cannot be used: {why}", why=error) from error
         return None if options is None else tls_of_options(options)
@@ -125,6 +129,11 @@ class ClusterSettings:
                 options |= {"certfile": str(read_path(self.tls_cert)), "keyfile": ""}
         with reading("{tls_ca}" if self.tls_ca else "{tls_cert}" if self.tls_cert else "{servers}"):
             return tls_of_options(options)
+
+
+def _tls_of_properties(access: ClientAccess, path: Path) -> SSLContext:
+    """Only the properties know where the stores are, so a new connection reads them all again, at most every READ_STORES_S."""
+    return RenewingContext(lambda: client_context(access), lambda: client_context(read_access(path)[0]), lambda: time.monotonic() // READ_STORES_S)
 
 
 def _login_of_file(access: ClientAccess) -> Login:

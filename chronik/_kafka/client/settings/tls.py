@@ -2,23 +2,38 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from chronik._base.pem import find_mistake
 from chronik._base.tls import tls_context
+from chronik._kafka.client.settings.renewing import RenewingContext, file_versions
 
 OPTIONS = ("ca_certs", "certfile", "keyfile", "password", "cert_reqs", "check_hostname")
 """The names that Celery and its URLs use."""
+_FILES = OPTIONS[:3]
 
 
 def tls_of_options(options: Mapping[str, Any]) -> ssl.SSLContext:
-    """The broker's certificate is checked unless they say otherwise, by default against the authorities of the system. Raises ValueError."""
+    """The broker's certificate is checked unless they say otherwise, by default against the authorities of the system. Raises ValueError.
+
+    New connections use the files as they are then.
+    """
     unknown = sorted(options.keys() - set(OPTIONS))
     if unknown:
         raise ValueError(f"the TLS option {unknown[0]!r} is not supported; use {', '.join(OPTIONS)}")
-    ca_file, cert_file, key_file = (str(options.get(name) or "") for name in ("ca_certs", "certfile", "keyfile"))
+    paths = {name: os.path.abspath(options[name]) for name in _FILES if options.get(name)}  # the program may change its directory
+    if not paths:
+        return _load(options)
+    later = {**options, **paths, "password": options.get("password") or bytes}  # without one, OpenSSL would ask on the terminal
+    return RenewingContext(partial(_load, options), partial(_load, later), partial(file_versions, list(paths.values())))
+
+
+def _load(options: Mapping[str, Any]) -> ssl.SSLContext:
+    ca_file, cert_file, key_file = (str(options.get(name) or "") for name in _FILES)
     try:
         context = tls_context(ca_file=ca_file or None)
         if cert_file:
