@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
-from broker.config import NodeConfig
+from broker.config import NodeConfig, TlsConfig
 from broker.network.tls import Certificates
 from broker.remote.bucket import BucketError, open_bucket
 from broker.remote.owner import check_rights
@@ -14,7 +14,7 @@ from chronik._kafka.errors import TlsError
 from cli.config import ConfigError, Settings, node_config
 from cli.disk_links import check_links
 from cli.exits import StartError, check_port
-from cli.start import check_not_kafkas, has_workers
+from cli.start import bound_ports, check_not_kafkas, has_workers
 from cli.worker_directories import with_data
 from wal import system
 
@@ -24,18 +24,50 @@ def check_machine(settings: Settings) -> None:
     config = node_config(settings)
     hosts = {*(one.host for one in config.open_listeners), config.admin_host, *([config.raft_host] if config.cluster_enabled else [])}
     checks: list[Callable[[], object]] = [partial(_check_data, settings, config), partial(_check_bucket, config)]
-    checks += [
-        partial(Certificates, tls) for tls in (*(one.tls for one in config.open_listeners), config.network.tls, config.admin.tls) if tls is not None
-    ]
+    checks += [partial(Certificates, tls) for tls in _tls_of(config)]
     checks += [partial(check_port, host, 0, "") for host in sorted(hosts)]
+    problems = _problems_of(checks) or _problems_of([partial(_warn_of_own_certificate, settings, config)])
+    if problems:
+        raise ConfigError(problems)
+
+
+def obstacles_to_restart(running: NodeConfig, load_again: Callable[[], Settings] | None) -> list[str]:
+    """What would stop the next start of a running node: its configuration as it is now, and the addresses and new ports in it. Blocks."""
+    try:
+        config = running if load_again is None else node_config(load_again())
+    except ConfigError as error:
+        return list(error.problems)
+    in_use = {port for _, port, _ in bound_ports(running)}
+    watched = _tls_of(running)  # health reports these files already
+    checks: list[Callable[[], object]] = [partial(Certificates, tls) for tls in _tls_of(config) if tls not in watched]
+    checks += [partial(check_port, host, 0 if port in in_use else port, flag) for host, port, flag in bound_ports(config)]
+    return _problems_of(checks)
+
+
+def _tls_of(config: NodeConfig) -> list[TlsConfig]:
+    return [tls for tls in (*(one.tls for one in config.open_listeners), config.network.tls, config.admin.tls) if tls is not None]
+
+
+def _problems_of(checks: Sequence[Callable[[], object]]) -> list[str]:
     problems = []
     for check in checks:
         try:
             check()
         except (BucketError, ConfigError, StartError, TlsError) as error:
             problems.append(str(error))
-    if problems:
-        raise ConfigError(problems)
+    return problems
+
+
+def _warn_of_own_certificate(settings: Settings, config: NodeConfig) -> None:
+    """Only a warning, because the other nodes may trust other authorities than this one does."""
+    if config.network.tls is None or not config.cluster_enabled:
+        return
+    from broker.io.node_tls import NodeCertificates, PeerRules  # slow to import
+
+    refusal = PeerRules.of(config).refusal(NodeCertificates(config.network.tls).current())
+    if refusal:
+        text = f"nodes that trust the same authorities as this one would refuse its certificate: {refusal}"
+        settings.warnings.append(f"{text}; check the authority, host names and dates of the Raft port's certificate (docs/guides/tls.md)")
 
 
 def _check_data(settings: Settings, config: NodeConfig) -> None:

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from broker.backup.restore.nodes.folder import check_no_restore
 from broker.config import NodeConfig
@@ -34,17 +34,22 @@ from cli.worker_directories import with_data
 from wal import system
 from wal.settings import WalSettings
 
+if TYPE_CHECKING:
+    from broker.node.node import Node
+
 RunNode = Callable[..., Coroutine[Any, Any, int]]
 
 
 def run(settings: Settings, run_node: RunNode | None = None) -> int:
-    return run_resolved(node_config(settings), () if settings.in_worker else settings.warnings, run_node)
+    return run_resolved(node_config(settings), () if settings.in_worker else settings.warnings, run_node, settings.load_again)
 
 
-def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: RunNode | None = None) -> int:
+def run_resolved(
+    config: NodeConfig, warnings: Sequence[str] = (), run_node: RunNode | None = None, load_again: Callable[[], Settings] | None = None
+) -> int:
     """Run the node until it stops; returns the exit code. Errors that the user can solve are logged as one line.
 
-    `run_node` replaces `broker.node.node.run_node` in tests.
+    `run_node` replaces `broker.node.node.run_node` in tests. `load_again`: see `Settings`.
     """
     logs.configure(config.log, config.log_format, config.log_timestamps, worker=-1 if config.worker is None else config.worker)
     log = logs.logger(logs.SERVER)
@@ -77,7 +82,7 @@ def run_resolved(config: NodeConfig, warnings: Sequence[str] = (), run_node: Run
             from broker.network.tls import Certificates
 
             Certificates(tls)  # before the node joins: nobody could connect to it
-        code = _run_loop(config, run_node, on_ready)
+        code = _run_loop(config, run_node, on_ready, load_again)
         return _start_again(follows) if code < 0 else code  # broker.node.node.RESTART
     except KeyboardInterrupt:
         return Exit.INTERRUPTED
@@ -224,22 +229,39 @@ def _unusable(directory: Path, why: str) -> StartError:
 
 def check_ports(config: NodeConfig) -> None:
     """Check that the ports are free before the node starts. Raises StartError that names the process that uses a port."""
-    for one in config.open_listeners:
-        check_port(one.host, one.port, "listeners" if one.name else "--kafka-port")
-    check_port(config.admin_host, config.admin_port, "--admin-port")
+    for host, port, flag in bound_ports(config):
+        check_port(host, port, flag)
+
+
+def bound_ports(config: NodeConfig) -> list[tuple[str, int, str]]:
+    """Host, port and the option that sets it, for each port of the node."""
+    found = [(one.host, one.port, "listeners" if one.name else "--kafka-port") for one in config.open_listeners]
+    found.append((config.admin_host, config.admin_port, "--admin-port"))
     if config.admin.rest_proxy_port:
-        check_port(config.services_host, config.admin.rest_proxy_port, "rest_proxy_port")
+        found.append((config.services_host, config.admin.rest_proxy_port, "rest_proxy_port"))
     if config.admin.registry_port:
-        check_port(config.services_host, config.admin.registry_port, "schema_registry_port")
+        found.append((config.services_host, config.admin.registry_port, "schema_registry_port"))
     if config.cluster_enabled:
-        check_port(config.raft_host, config.raft_port, "--node-addr")
+        found.append((config.raft_host, config.raft_port, "--node-addr"))
+    return found
 
 
-def _run_loop(config: NodeConfig, run_node: RunNode | None, on_ready: Callable[[], None]) -> int:
+def _watch_restart(load_again: Callable[[], Settings] | None, node: Node) -> None:
+    from broker.node.health.restart_watch import RestartWatch
+
+    def check_start() -> list[str]:
+        from cli.preflight import obstacles_to_restart  # slow to import
+
+        return obstacles_to_restart(node.base.config, load_again)
+
+    node.health.restart_watch = RestartWatch(node.base, node.health.alive, check_start)
+
+
+def _run_loop(config: NodeConfig, run_node: RunNode | None, on_ready: Callable[[], None], load_again: Callable[[], Settings] | None) -> int:
     if run_node is None:
         from broker.node import node
 
-        run_node = node.run_node
+        run_node = partial(node.run_node, on_created=partial(_watch_restart, load_again))
 
     loop_factory: Callable[[], asyncio.AbstractEventLoop] = system.standard_loop
     try:

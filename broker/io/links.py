@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
 
-from broker.config import NetworkConfig, NodeConfig
+from broker.config import NodeConfig
 from broker.io.machine import descriptors_for_peers
 from chronik._base.address import is_wildcard, join_address
 from raft.api import Lane, Network, NetworkHandler
@@ -74,23 +74,24 @@ def grpc_network(config: NodeConfig, incarnation: int, random: Random, fatal: Fa
         keepalive_timeout_ms=network.keepalive_timeout_ms,
         stream_on_loop=network.stream == "loop",
         compresses=network.compression == "zstd",
-        **_credentials(network),
+        **_credentials(config),
     )
     return GrpcNetwork(NodeIdentity(b"", config.node_id, incarnation), settings, random, fatal)
 
 
-def _credentials(network: NetworkConfig) -> dict[str, Any]:
+def _credentials(config: NodeConfig) -> dict[str, Any]:
     """The transport's settings for TLS and logins."""
+    network = config.network
     peers, uses = network.peers, network.tls_mode != "accept"
     found: dict[str, Any] = {"accepts_plain": network.tls_mode != "require"}
     if peers is not None and peers.user:
         found |= {"login": (peers.user, peers.password) if uses else None, "passwords": peers.passwords}
     if network.tls is None:
         return found
-    from broker.io.node_tls import NodeCertificates
+    from broker.io.node_tls import NodeCertificates, PeerRules
     from broker.security.node_certificates import certificate_refusal, name_in
 
-    certificates = NodeCertificates(network.tls)
+    certificates = NodeCertificates(network.tls, PeerRules.of(config))
     current = certificates.current
     refusal = peers and certificate_refusal(peers, current().chain)
     if peers is not None and peers.principal_rules and refusal is None:  # the trust store may be a copy of that for clients

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -50,6 +51,8 @@ def find_file(flag: str | None, env: Mapping[str, str]) -> Path | None:
 def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, kafka_flags: Mapping[str, str] | None = None) -> Settings:
     """Load all values. `flags`: by key name, only those that were given. Raises ConfigError with all problems."""
     settings = Settings(file=path)
+    if path is None or path.is_file():
+        settings.load_again = partial(load, flags, dict(env), path, kafka_flags)
     if path is not None:
         take_file(settings, path)
     take_environment(settings, env)

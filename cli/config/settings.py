@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, TypeVar
@@ -53,6 +53,8 @@ class Settings:
     """Kafka's named listeners, if they act."""
     issuer: Issuer | None = None
     peers: Peers | None = None
+    load_again: Callable[[], Settings] | None = field(default=None, repr=False, compare=False)
+    """Reads the same sources as they are now. None if the file was a pipe."""
 
     def put(self, name: str, raw: Any, origin: str, optional: bool = False) -> None:
         """Set one value, or record its problem. An invalid `optional` one is ignored with a warning."""

@@ -7,6 +7,7 @@ import pytest
 
 from cli.exits import Exit
 from tests.certificates import expire, make_authority, make_certificate
+from tests.integration.commands import kraft_ctl
 from tests.processes import ProcessCluster, wait_until
 
 
@@ -49,6 +50,34 @@ def test_an_expired_certificate_is_named_and_a_new_authority_needs_no_restart(tm
         second.wait_ready()
         wait_until("all nodes to reach each other", lambda: all_reachable(cluster))
         wait_until("the end of the warning", lambda: "expired" not in reasons(third))
+        assert cluster.surprises() == []
+
+
+@pytest.mark.slow
+def test_a_renewal_that_would_part_the_nodes_is_reported_while_they_run(tmp_path):
+    old, new = make_authority(tmp_path / "old"), make_authority(tmp_path / "new", "new")
+    cluster = ProcessCluster(tmp_path, 2)
+    files = {number: (*make_certificate(old, f"node{number}"), tmp_path / f"trusted{number}.pem") for number in cluster.nodes}
+    for number, node in cluster.nodes.items():
+        files[number][2].write_bytes(old.read_bytes())
+        paths = dict(zip(("CERT", "KEY", "CA"), files[number], strict=True))
+        node.environment = node.environment | {f"CHRONIK_CLUSTER_NETWORK_TLS_{name}_FILE": str(path) for name, path in paths.items()}
+    with cluster:
+        first, second = cluster.nodes.values()
+        for renewed, path in zip(make_certificate(new, "node1"), files[1], strict=False):
+            renewed.replace(path)
+        wait_until("the refusal", lambda: "the old one stays in use: the other nodes would refuse it" in reasons(first))
+        assert kraft_ctl(cluster, "health").returncode == 1
+        check = subprocess.run([*first.program, "config", "check"], env=first.settings(), capture_output=True, text=True, check=True)
+        assert "would refuse its certificate" in check.stderr
+        second.kill()
+        second.start()
+        second.wait_ready()
+
+        files[1][2].write_bytes(old.read_bytes() + new.read_bytes())  # on one node only
+        wait_until("the other node's report", lambda: "no new one can be made to node 1" in reasons(second))
+        files[2][2].write_bytes(files[1][2].read_bytes())
+        wait_until("the end of both", lambda: "certificate" not in reasons(first) + reasons(second))
         assert cluster.surprises() == []
 
 

@@ -6,11 +6,15 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import TYPE_CHECKING
 
 from broker.config import NodeConfig, TlsConfig
-from broker.io.key_stores import certificates_of, file_versions, why_unusable
+from broker.io.key_stores import as_pem, certificates_of, file_versions, why_unusable
 from broker.io.tasks import OneAtATime, Spawn
 from broker.node.health.problems import DEGRADED, Problem, utc
+
+if TYPE_CHECKING:
+    from raft.transport.tls import Pem
 
 READ_EVERY_MS = 10_000
 NOTICE_MS = 30 * 86_400_000
@@ -20,11 +24,16 @@ NOTICE_SHARE = 0.2
 
 @dataclass
 class _Watched:
-    """The certificate of a port, or with `trust` its authorities. `seen`: the version of the files that were read."""
+    """The certificate of a port, or with `trust` its authorities. `seen`: the version of the files that were read.
+
+    `node`: set for the Raft port, which does not take a certificate that peers would refuse. `taken`: the last one that it has taken.
+    """
 
     name: str
     tls: TlsConfig
     trust: bool = False
+    node: NodeConfig | None = None
+    taken: Pem | None = None
     seen: list[tuple[int, ...]] | None = None
     unusable: str = ""
     warn_ms: int = 0
@@ -35,10 +44,11 @@ class _Watched:
         from cryptography import x509  # slow to import
 
         version = file_versions(self.tls)
-        if version == self.seen:
+        if version == self.seen and not (self.unusable and self.node):  # a refused certificate may become valid
             return
         self.unusable = why_unusable(self.tls) if self.seen is not None else ""
         self.seen = version
+        self.unusable = self.unusable or self._why_refused()
         if self.unusable:
             return  # the port keeps the old certificate
         try:
@@ -48,6 +58,21 @@ class _Watched:
         chosen = max(found, key=lambda one: one.not_valid_after_utc) if self.trust else found[0]
         start_ms, end_ms = (int(time.timestamp()) * 1000 for time in (chosen.not_valid_before_utc, chosen.not_valid_after_utc))
         self.warn_ms, self.end_ms = end_ms - min(NOTICE_MS, int((end_ms - start_ms) * NOTICE_SHARE)), end_ms
+
+    def _why_refused(self) -> str:
+        if self.node is None:
+            return ""
+        from broker.io.node_tls import PeerRules  # slow to import
+        from raft.transport.tls import Pem
+
+        try:
+            pem = Pem(*as_pem(self.tls))
+        except (OSError, ValueError, TypeError):  # TypeError: an encrypted key without a password
+            return ""  # they were replaced again meanwhile
+        refusal = "" if self.taken is None else PeerRules.of(self.node).why_not_renewed(self.taken, pem)
+        if not refusal:
+            self.taken = pem
+        return refusal
 
 
 class CertificateWatch:
@@ -62,11 +87,11 @@ class CertificateWatch:
             self._add(f"listener {via.name}" if via.name else "the Kafka port", via.tls)
         self._add("the admin port", config.admin.tls)
         if config.cluster_enabled:
-            self._add("the Raft port", config.network.tls)
+            self._add("the Raft port", config.network.tls, config)
 
-    def _add(self, port: str, tls: TlsConfig | None) -> None:
+    def _add(self, port: str, tls: TlsConfig | None, node: NodeConfig | None = None) -> None:
         if tls is not None:
-            self._watched.append(_Watched(f"the certificate of {port}", tls))
+            self._watched.append(_Watched(f"the certificate of {port}", tls, node=node))
             if tls.checks_clients:
                 self._watched.append(_Watched(f"the authority that {port} trusts", tls, trust=True))
 

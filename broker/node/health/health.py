@@ -13,7 +13,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.health.certificate_watch import CertificateWatch
 from broker.node.health.differences import NOTICE, Differences
-from broker.node.health.disk_forecast import DiskForecast
+from broker.node.health.disk_forecast import DiskForecast, DiskTrend
 from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.held import held_notices
 from broker.node.health.mirrors import mirror_problems
@@ -36,6 +36,7 @@ from broker.node.health.problems import (
     utc,
 )
 from broker.node.health.replacement import Replacement
+from broker.node.health.restart_watch import RestartWatch
 from broker.node.health.voters import committed_voters, voters_problem
 from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import LocalTasks, TaskState
@@ -73,6 +74,7 @@ class Health:
         self.local_tasks = LocalTasks(base)
         self.disk = DiskWatch(base.store.disks, base.store, base.slowest_flush, base.tasks.spawn)
         self._forecast = DiskForecast()
+        self._trend = DiskTrend()
         self._differences = Differences(base.settings)
         self._certificates = CertificateWatch(base.config, base.tasks.spawn)
         check = HealthCheckConfig() if base.config.worker else base.config.health_check  # worker 0 answers on the node's admin port
@@ -80,6 +82,7 @@ class Health:
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self._limits: tuple[MetadataImage, list[Problem]] = (MetadataImage(), [])
+        self.restart_watch: RestartWatch | None = None  # in real processes
         self.replacement: Replacement | None = None  # while the node serves
         self.neighbours = Neighbours(base.links, base.tasks, base.clock, base.time, self.alive, self.report, base.config.network.report_interval_ms)
 
@@ -94,7 +97,11 @@ class Health:
         if self._progress.stage == "ready":
             problems = self.problems()
             self._log.note(now_ms, problems)
-            self._forecast.note(now_ms, self.disk.free_bytes - self._base.store.space_needed_bytes, problems)
+            left_bytes = self.disk.free_bytes - self._base.store.space_needed_bytes
+            self._forecast.note(now_ms, left_bytes, problems)
+            self._trend.note(now_ms, left_bytes)
+            if self.restart_watch is not None:
+                self.restart_watch.run(now_ms)
 
     # -- what this node knows ---------------------------------------------------------------------------------------
 
@@ -247,6 +254,9 @@ class Health:
             found += mirror_problems(progress.member.mirrors.running, node)
         if self.replacement is not None:
             found += self.replacement.problems
+        if self.restart_watch is not None:
+            found += self.restart_watch.problems()
+        found += self._trend.problems(node)
         found += trouble_problems(base.troubles, node) + self._forecast.problems(node) + self._own_check.problems()
         return found + self._certificates.problems(base.time.own_ms()) + self._stall()
 

@@ -233,7 +233,7 @@ async def test_a_second_sigterm_ends_a_node_at_once_but_not_a_worker_and_not_as_
 def test_a_start_that_fails_does_not_decide_on_kafka_setup(settings, monkeypatch, has_data):
     def marked_after(obeys, ready):
         settings.put("kafka_setup", obeys, "test")
-        monkeypatch.setattr(start_module, "_run_loop", lambda config, run_node, on_ready: (ready and on_ready()) or 0)
+        monkeypatch.setattr(start_module, "_run_loop", lambda config, run_node, on_ready, load_again: (ready and on_ready()) or 0)
         assert start_module.run(settings) == 0
         return (directory / "kafka-setup").exists()
 

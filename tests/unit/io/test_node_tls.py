@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from broker.config import TlsConfig
-from broker.io.node_tls import NodeCertificates
+from broker.io.node_tls import NodeCertificates, PeerRules
 from broker.network.tls import Certificates
 from raft.transport.refusals import NO_NODE, explain
 from raft.transport.tls import channel_credentials, server_credentials
@@ -28,6 +28,38 @@ def test_half_of_a_renewal_is_not_used(tmp_path):
     assert certificates.current() == old
     key.replace(tmp_path / "node.key")
     assert certificates.current().chain == (tmp_path / "node.pem").read_bytes() != old.chain
+
+
+@pytest.mark.parametrize(("mistake", "cause"), [("authority", "issuer"), ("host", "mismatch"), ("dates", "expired"), ("trust", "issuer")])
+def test_a_renewal_that_peers_would_refuse_is_not_taken(tmp_path, caplog, mistake, cause):
+    authority, other = make_authority(tmp_path), make_authority(tmp_path / "other", "other")
+    trusted = tmp_path / "trusted.pem"
+    trusted.write_bytes(authority.read_bytes())
+    certificates = NodeCertificates(config_of(authority, "node", trusted), PeerRules("" if mistake == "dates" else "127.0.0.1"))
+    old = certificates.current()
+    if mistake == "authority":
+        for path in make_certificate(other, "node"):
+            path.replace(tmp_path / path.name)
+    elif mistake == "host":
+        make_certificate(authority, "node", "DNS:elsewhere")
+    elif mistake == "dates":
+        expire(authority, tmp_path / "node.pem")
+    else:
+        trusted.write_bytes(other.read_bytes())
+    assert certificates.current() == certificates.current() == old
+    assert caplog.text.count("keeps its old certificate") == 1 and cause in caplog.text
+    trusted.write_bytes(authority.read_bytes() + other.read_bytes())
+    if mistake in ("host", "dates"):
+        make_certificate(authority, "node")
+    assert certificates.current() != old
+
+
+def test_a_node_that_trusts_only_the_others_takes_any_renewal(tmp_path):
+    authority, of_peers = make_authority(tmp_path), make_authority(tmp_path, "peers")
+    certificates = NodeCertificates(config_of(authority, "node", of_peers), PeerRules("127.0.0.1"))
+    old = certificates.current()
+    make_certificate(authority, "node")
+    assert certificates.current().chain != old.chain
 
 
 def test_a_port_for_clients_trusts_only_the_authority_that_is_in_its_file_now(tmp_path):
