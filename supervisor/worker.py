@@ -65,6 +65,7 @@ class Worker:
         self._grace_s = config.grace_period_ms / 1000
         self._starting = self._wanted = True
         self._stopping = False
+        self._killed: WorkerProcess | None = None  # by this supervisor, because it hung
         self._wake = asyncio.Event()
 
     @property
@@ -143,6 +144,8 @@ class Worker:
             await _wait(process.ended, POLL_S_MAX if self.ready.is_set() else min(POLL_S + self.uptime_s / 10, POLL_S_MAX))
         code = self.exit_code = process.exit_code
         reason = self._exits.describe(code) if code is not None else "exit code unknown: another supervisor had started it"
+        if process is self._killed:
+            reason = "killed by this supervisor, because it did not answer its health checks"
         text = f"{self.name} (pid {process.pid}) exited"
         self._event("exit", f"{text} after {self.uptime_s:.0f} s", code=code, uptime=round(self.uptime_s * 1000))
         self.ready.clear()
@@ -218,6 +221,7 @@ class Worker:
             text = f"Worker failed to start within timeout: {text}. The next start has {self._grace_s:g} s; see workers.grace_period_ms"
         self._event("error", text)
         self.ready.clear()
+        self._killed = process
         process.send(signal.SIGKILL)
 
     async def wait_ready(self, seconds: float) -> bool:

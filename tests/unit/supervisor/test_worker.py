@@ -89,6 +89,7 @@ async def test_a_worker_that_misses_two_health_checks_is_killed(stand_ins: Stand
         await miss_check(worker, skip_time)
         await until(lambda: worker.crashes == 1 and worker.ready.is_set())
         assert "hangs; killing it" in caplog.text and worker.channel.errors["timeout"] == 2
+        assert "killed by this supervisor" in caplog.text and "lack of memory" not in caplog.text
 
 
 @pytest.mark.parametrize(("grace_s", "killed"), [(0.001, True), (600, False)])
