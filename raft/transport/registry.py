@@ -20,6 +20,8 @@ logger = logging.getLogger("chronik_raft")
 
 _DIRECTION = {True: "to", False: "from"}
 _LEVEL = {Lane.CONTROL: logging.INFO, Lane.DATA: logging.DEBUG}  # both lanes usually open and close together: one line is enough
+CUTS_LOGGED = (3, 10, 100)
+"""Losses of the data lane alone at which a warning is logged; also at each multiple of the last."""
 
 
 def outdated_text(node: int) -> str:
@@ -33,6 +35,7 @@ class Registry:
     """`fatal(error)` is called with errors that no peer has caused."""
 
     __slots__ = (
+        "_cuts",
         "_incarnations",
         "_refused",
         "failures",
@@ -56,6 +59,7 @@ class Registry:
         self.saved_bytes = 0  # by compression, in all sessions since the start
         self.outgoing: tuple[dict[int, Session], dict[int, Session]] = ({}, {})
         self.incoming: tuple[dict[int, Session], dict[int, Session]] = ({}, {})
+        self._cuts: dict[tuple[int, bool], int] = {}  # by peer and direction: lost data sessions since the control session was opened
         self._incarnations: dict[int, int] = {}
         self._refused: dict[int, str] = {}
 
@@ -124,6 +128,8 @@ class Registry:
         if self.handler is not None:
             session.on_ready = self.handler.on_ready
         self._refused.pop(session.peer, None)
+        if session.lane == Lane.CONTROL:
+            self._cuts.pop((session.peer, session.outgoing), None)
         logger.log(
             _LEVEL[session.lane],
             "session %s node %d open, lane=%s, incarnation=%d",
@@ -148,8 +154,24 @@ class Registry:
         suffix = "; the peer's process has ended" if refused else ""
         lane = session.lane.name.lower()
         logger.log(_LEVEL[session.lane], "session %s node %d lost, lane=%s: %s%s", _DIRECTION[session.outgoing], session.peer, lane, reason, suffix)
+        if session.lane == Lane.DATA:
+            self._count_cut(session, reason)
         if self.handler is not None:
             self.handler.on_session_lost(session.peer, session.lane, session.outgoing, refused)
+
+    def _count_cut(self, session: Session, reason: str) -> None:
+        """A proxy that limits the size of requests cuts only the data lane, whose single losses are not logged."""
+        key = (session.peer, session.outgoing)
+        cuts = self._cuts[key] = self._cuts.get(key, 0) + 1
+        if cuts in CUTS_LOGGED or cuts % CUTS_LOGGED[-1] == 0:
+            logger.warning(
+                "the data stream %s node %d was cut %d times, while heartbeats went on; last: %s. Each cut delays replication. "
+                "If there is a proxy between the nodes, remove its limits on size and time (docs/operations/install.md)",
+                _DIRECTION[session.outgoing],
+                session.peer,
+                cuts,
+                reason,
+            )
 
     def count_saved(self, size_bytes: int) -> None:
         self.saved_bytes += size_bytes
