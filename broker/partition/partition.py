@@ -404,7 +404,8 @@ class Partition:
         if active.first_index > self._applied_index or self._group.log.quarantined:
             return False
         emptied = active.first_offset < active.end_offset <= max(self._marks.local_start_offset, self.kept.end_offset)
-        return self._rolling.is_due(active, emptied, self._context.wall_time_ms()) and self._start_segment()
+        is_due = self._rolling.is_due(active, emptied, self._context.wall_time_ms())
+        return (is_due or (emptied and self._context.disk_full())) and self._start_segment()  # a full disk needs small segments, too
 
     def on_leadership(self, leader: bool) -> None:
         if leader:
