@@ -448,6 +448,7 @@ class NodeConfig:
     advertised_host: str = key(Kind.TEXT, "", "Host for clients; unset: the host of the Raft address; on a single machine, the one that they used.")
     kafka_setup: bool = key(Kind.BOOL, False, "Obey Kafka's listeners, ids, log.dirs and authorizer; unset: see docs/guides/kafka-setup.md.")
     allow_open_ports: bool = key(Kind.BOOL, False, "true: open this node's Kafka ports even without the logins or ACLs that most other nodes have.")
+    accept_differences: tuple[str, ...] = key(Kind.LIST, (), "Keys and settings that differ between nodes on purpose; they do not degrade health.")
     log: str = key(Kind.LEVELS, "info", "Log level, or target=level pairs separated by commas.", env=("RUST_LOG",))
     log_format: str = key(Kind.TEXT, "text", "Format of log lines.", choices=("text", "json"))
     log_timestamps: bool = key(Kind.BOOL, True, "Begin text log lines with the time in UTC; never under journald, which adds its own.")

@@ -177,7 +177,7 @@ class Node:
         found = await joining.find()
         marks = MarkFile(base.files, base.directory)
         apply_marks(marks.load(), base.store.groups)
-        member = Member(base, joining.create_meta(found), self.health.short_of_disk)
+        member = Member(base, joining.create_meta(found), self.health.short_of_disk, lambda: self.health.unfit)
         if not seeds_remember:
             skip_terms(member.driver, base.random)
         self._take_part(joining, member)

@@ -146,6 +146,7 @@ _OWN_SETTINGS = """
 _OWN_KEYS = """
     kafka_host kafka_port shared_port advertised_host advertised_port admin_host admin_port services_host
     schema_registry_port rest_proxy_port rest_proxy_url data_dir kafka_setup allow_open_ports log log_format log_timestamps cpu_profile
+    accept_differences
 
     kafka_tls.cert_file kafka_tls.key_file kafka_tls.client_ca_file kafka_tls.live_ca_file oauth.jwks_url oauth.ca_file
     admin.socket admin.tls_cert_file admin.tls_key_file admin.tls_client_ca_file admin.tls_ca_file

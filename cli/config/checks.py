@@ -16,9 +16,10 @@ from broker.config import (
 )
 from broker.remote.bucket import problems_of
 from broker.security.principals import parse_rules
+from broker.settings.sameness import KEEPING, SAME, must_be_same
 from cli.config.keys import NODE_TLS_KEYS
 from cli.config.resolve import KAFKA_RULES, as_given, node_tls, parse_seed, principal_rules, split_address
-from cli.config.settings import Settings, cluster_enabled
+from cli.config.settings import Settings, cluster_enabled, nearest
 from wal.settings import BLOCK_BYTES
 
 _NEEDS = {
@@ -48,6 +49,11 @@ def check_relations(settings: Settings) -> None:
         nearest_size = segment - segment % BLOCK_BYTES
         problems.append(f"cluster.storage.wal_segment_size ({segment}) must be a multiple of {BLOCK_BYTES}; write {nearest_size}")
     problems.extend(problems_of(config.remote))
+    problems.extend(
+        f"accept_differences has {name!r}, which nodes do not compare; write the name as health shows it{nearest(name, sorted({*SAME, *KEEPING}))}"
+        for name in config.accept_differences
+        if not must_be_same(name)
+    )
     _check_folders(settings)
     _check_protection(settings, config)
     problems.extend(_health_check_problems(config.health_check))

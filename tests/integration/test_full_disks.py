@@ -145,7 +145,11 @@ def test_a_full_follower_catches_up_when_its_disk_is_made_larger(tmp_path: Path)
         make_topics(cluster)
         follower = cluster.nodes[3]
         send_until_full(cluster, [follower])
+        wait_until("all nodes to know", lambda: all("the disk is full" in node.get("/health")[1] for node in cluster.nodes.values()))
         produce(producer_of(cluster), "orders", [VALUE] * 120)
+        make_topic(cluster, "new", partitions=6, replicas=2)
+        placed = [one for one in json.loads(follower.get("/admin/cluster/partitions")[1]) if one["topic"] == "new"]
+        assert [sorted(one["replicas"]) for one in placed] == [[1, 2]] * 6, "nothing new goes to a full disk"
         subprocess.run(["mount", "-o", f"remount,size={2 * DISK_MIB}m", follower.directory / "data"], check=True)
         wait_until("the records on the follower", lambda: disk_bytes(follower, "orders") > disk_bytes(cluster.nodes[1], "orders") - 8 * MIB)
         wait_until("health", lambda: not problems(follower))

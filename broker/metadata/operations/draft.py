@@ -74,7 +74,7 @@ class ControllerPolicy:
 
     `validate_topic_configs` takes all settings of a topic and returns them in stored form. `validate_broker_config` takes (name, value). Both raise
     KafkaError(INVALID_CONFIG). `available` returns the brokers that are reachable now; None = assume all. `keep_deleted_ms`: how long deleted topics
-    can be restored, 0 = not at all.
+    can be restored, 0 = not at all. `unfit`: the brokers that run, but can take no records or no clients.
     """
 
     default_partitions: int = 1
@@ -85,6 +85,7 @@ class ControllerPolicy:
     validate_topic_configs: Callable[[Mapping[str, str | None]], dict[str, str]] = settings.validate_topic_configs
     validate_broker_config: Callable[[str, str], object] = settings.validate_broker_config
     available: Callable[[], frozenset[int]] | None = None
+    unfit: Callable[[], frozenset[int]] = frozenset
     roll_call: Callable[[int], Awaitable[None]] | None = None  # brings `available` up to date, within so many ms
     broker_settings: Callable[[], Mapping[str, object]] = dict
     keep_deleted_ms: Callable[[], int] = lambda: 0
@@ -159,7 +160,14 @@ class Draft:
         check_replication_factor(factor, len(self.image.brokers))
         self.check_room(partitions * factor)
         self.placed += partitions
-        return place(self.image.brokers, self.load, topic_id, existing, partitions, factor, self.unavailable())
+        return place(self.image.brokers, self.load, topic_id, existing, partitions, factor, self._avoided(factor))
+
+    def _avoided(self, factor: int) -> frozenset[int]:
+        """Unfit brokers count as unavailable, unless that could put an absent one in their place: they still vote."""
+        absent = self.unavailable()
+        both = absent | self.policy.unfit()
+        has_enough = len(self.image.brokers.keys() - both) >= factor
+        return both if has_enough or not absent else absent
 
     def check_room(self, replicas: int) -> None:
         """Raise KafkaError(POLICY_VIOLATION) if the brokers cannot take so many more. Each needs memory, and every client can create topics."""

@@ -1,12 +1,13 @@
 """Reports the keys and settings that must be the same on all nodes, but are not (docs/adr/0121). Loop thread only.
 
-A difference is a notice while the nodes are being changed one after the other. It becomes a problem when it has stayed as it is for `LASTING_MS`.
+A difference is a notice while the nodes are being changed one after the other. It becomes a problem when it has stayed as it is for `LASTING_MS`,
+unless the operator has accepted it.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import cast
 
 from broker.node.health.problems import DEGRADED, Problem, nodes_text
@@ -22,6 +23,7 @@ VALUE_CHARS_MAX = 200
 _PRIVATE = ("super.users ", "allow.everyone.", "admin.", "oauth.", "remote.url ")
 """Anybody may read health. These would name accounts, or the node that is open."""
 ACTION = "give all nodes the same value and restart them, or remove a node that stays down (docs/operations/differing-nodes.md)"
+ACCEPTED = "nothing; it is listed in accept_differences"
 
 
 def differences(settings: LiveSettings) -> list[str]:
@@ -56,20 +58,21 @@ class Differences:
     `_since_ms`: when this node first saw each difference. They are computed again only when brokers or their settings have changed.
     """
 
-    def __init__(self, settings: LiveSettings) -> None:
+    def __init__(self, settings: LiveSettings, accepted: Collection[str] = ()) -> None:
+        self._accepted = tuple(f"{name} differs:" for name in accepted)
         self._settings = settings
         self._seen: Mapping[int, object] = {}
         self._since_ms: dict[str, int] = {}
 
     def notices(self, now_ms: int) -> list[Problem]:
-        return [
-            Problem(CODE, NOTICE, _for_anybody(text), ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms < LASTING_MS
-        ]
+        texts = [text for text in self._current(now_ms) if not self._is_problem(text, now_ms)]
+        return [Problem(CODE, NOTICE, _for_anybody(text), ACCEPTED if text.startswith(self._accepted) else ACTION) for text in texts]
 
     def problems(self, now_ms: int) -> list[Problem]:
-        return [
-            Problem(CODE, DEGRADED, _for_anybody(text), ACTION) for text, since_ms in self._current(now_ms).items() if now_ms - since_ms >= LASTING_MS
-        ]
+        return [Problem(CODE, DEGRADED, _for_anybody(text), ACTION) for text in self._current(now_ms) if self._is_problem(text, now_ms)]
+
+    def _is_problem(self, text: str, now_ms: int) -> bool:
+        return now_ms - self._since_ms[text] >= LASTING_MS and not text.startswith(self._accepted)
 
     def _current(self, now_ms: int) -> Mapping[str, int]:
         if self._seen is not self._settings.nodes:

@@ -54,6 +54,7 @@ LAGGING_MS = 10_000
 CLOCK_SKEW_MS = 1_000
 STALL_MS = 1_000
 DISK_SHORT = frozenset({"disk_full", "disk_nearly_full"})
+CANNOT_SERVE = frozenset({"disk_full", "other_disk_full", "port_closed"})
 QUARANTINED_SHOWN_MAX = 10
 
 _STAGES = {
@@ -75,13 +76,14 @@ class Health:
         self.disk = DiskWatch(base.store.disks, base.store, base.slowest_flush, base.tasks.spawn)
         self._forecast = DiskForecast()
         self._trend = DiskTrend()
-        self._differences = Differences(base.settings)
+        self._differences = Differences(base.settings, base.config.accept_differences)
         self._certificates = CertificateWatch(base.config, base.tasks.spawn)
         check = HealthCheckConfig() if base.config.worker else base.config.health_check  # worker 0 answers on the node's admin port
         self._own_check = OwnCheck(check, base.node_id, base.tasks.spawn)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self._limits: tuple[MetadataImage, list[Problem]] = (MetadataImage(), [])
+        self.unfit: frozenset[int] = frozenset()  # brokers that run, but should get no new replicas
         self.restart_watch: RestartWatch | None = None  # in real processes
         self.replacement: Replacement | None = None  # while the node serves
         self.neighbours = Neighbours(base.links, base.tasks, base.clock, base.time, self.alive, self.report, base.config.network.report_interval_ms)
@@ -97,6 +99,7 @@ class Health:
         if self._progress.stage == "ready":
             problems = self.problems()
             self._log.note(now_ms, problems)
+            self.unfit = frozenset(one.node_id for one in problems if one.code in CANNOT_SERVE and one.node_id is not None)
             left_bytes = self.disk.free_bytes - self._base.store.space_needed_bytes
             self._forecast.note(now_ms, left_bytes, problems)
             self._trend.note(now_ms, left_bytes)

@@ -86,8 +86,8 @@ from wal.snapshot import SnapshotStore
 class Member:
     """Created when `__meta` is on disk. The constructor opens all recovered groups; `serve` starts the periodic work."""
 
-    def __init__(self, base: NodeBase, identity: Identity, short_of_disk: Callable[[], Collection[int]]) -> None:
-        """`short_of_disk`: see `Health`."""
+    def __init__(self, base: NodeBase, identity: Identity, short_of_disk: Callable[[], Collection[int]], unfit: Callable[[], frozenset[int]]) -> None:
+        """`short_of_disk`, `unfit`: see `Health`."""
         self._base = base
         self.identity = identity
         config, store, clock = base.config, base.store, base.clock
@@ -96,7 +96,8 @@ class Member:
         self.driver = _driver(base, identity, NodeEvents(base.leaders, base.flush_ms, base.slowest_flush, memory, base.failure))
         self.driver.catching_up.report_memory = base.memory.account("followers").set
         base.failure.stop_first(self.driver.stop)
-        base.machine.policy = _policy(base, self.driver)
+        self._unfit = unfit
+        base.machine.policy = _policy(base, self.driver, unfit)
         self.clocks = ClockReader(base.time, clock, base.links, base.tasks, lambda: alive_nodes(self.driver))
 
         self.remote = Remote(base)
@@ -343,7 +344,7 @@ class Member:
         if brokers_changed and self._base.follow(new):
             self.remote.configure(self._base.remote)
             self.replicas.configure_all(new)  # settings of brokers are the defaults of topics
-            self._base.machine.policy = _policy(self._base, self.driver)
+            self._base.machine.policy = _policy(self._base, self.driver, self._unfit)
         self.replicas.on_image(old, new)
         if old.broker_configs is not new.broker_configs or old.topics is not new.topics or old.tasks is not new.tasks:
             self._throttling.check_all(self._base.clock.now_ms())
@@ -420,7 +421,7 @@ class Member:
             yield from self.leadership.reconcile(now_ms)
 
 
-def _policy(base: NodeBase, driver: Driver) -> ControllerPolicy:
+def _policy(base: NodeBase, driver: Driver, unfit: Callable[[], frozenset[int]]) -> ControllerPolicy:
     def leader_epoch(group: GroupId) -> int:
         return max(base.leaders.leader_of(group)[1], driver.groups[group].term if group in driver.groups else 0)
 
@@ -429,6 +430,7 @@ def _policy(base: NodeBase, driver: Driver) -> ControllerPolicy:
         default_partitions=int_setting(base.settings, "num.partitions"),
         default_replication_factor=int_setting(base.settings, "default.replication.factor"),
         available=lambda: alive_nodes(driver),
+        unfit=unfit,
         roll_call=partial(roll_call, driver),
         broker_settings=lambda: base.settings,
         keep_deleted_ms=lambda: int_setting(base.settings, KEEP_DELETED),

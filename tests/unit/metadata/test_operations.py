@@ -342,6 +342,15 @@ def test_cluster_is_created_once() -> None:
     assert replica.machine.image.cluster_id == "a"
 
 
+@pytest.mark.parametrize(("available", "factor", "used"), [({1, 2, 3}, 2, {1, 2}), ({1, 2, 3}, 3, {1, 2, 3}), ({1, 3}, 1, {1}), ({1, 3}, 2, {1, 3})])
+def test_a_broker_that_cannot_serve_gets_new_replicas_only_if_it_is_needed(available: set[int], factor: int, used: set[int]) -> None:
+    replica = leading(policy=ControllerPolicy(available=lambda: frozenset(available), unfit=lambda: frozenset({3})))
+    create_one(replica, spec(partitions=6, replication_factor=factor))
+    placed = [partition.replicas for partition in replica.machine.image.topics["t"].partitions]
+    assert set().union(*placed) == used
+    assert len(available) < 3 or 3 not in {replicas[0] for replicas in placed}
+
+
 def test_running_broker_is_not_unregistered() -> None:
     replica = leading(policy=ControllerPolicy(available=lambda: frozenset({1, 2})))
     assert "is running" in replica.run(UnregisterBroker(1)).message

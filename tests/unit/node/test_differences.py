@@ -2,9 +2,12 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from broker.config import WORKER_STRIDE, AdminConfig
 from broker.node.health.differences import LASTING_MS, Differences, differences
 from broker.settings.live import ALL_BROKERS
+from cli.config import ConfigError, load, node_config
 from tests.unit.node.status_stand_in import node, run  # noqa: F401
 from tests.unit.settings.test_sameness import cluster, join, settings_of
 
@@ -32,6 +35,21 @@ def test_what_acts_alike_is_no_difference():
     }
     second = {"log.retention.ms": "3600000", "log.cleanup.policy": "delete,compact", "broker.rack": "b"}
     assert differences(cluster(first, second, dynamic={ALL_BROKERS: {"min.insync.replicas": "2"}})[0]) == []
+
+
+def test_an_accepted_difference_stays_a_notice():
+    own = settings_of(1, {"num.partitions": "6", "auto.create.topics.enable": "false"})
+    own.update({}, {2: {}})
+    watch = Differences(own, ["num.partitions"])
+    assert len(watch.notices(0)) == 2
+    assert [one.reason.split()[0] for one in watch.notices(LASTING_MS)] == ["num.partitions"]
+    assert [one.reason.split()[0] for one in watch.problems(LASTING_MS)] == ["auto.create.topics.enable"]
+
+
+def test_only_what_is_compared_can_be_accepted():
+    assert node_config(load({"accept_differences": ["num.partitions"]}, {}, None)).accept_differences == ("num.partitions",)
+    with pytest.raises(ConfigError, match=r"do not compare.*did you mean 'num\.partitions'"):
+        load({"accept_differences": ["num.partition"]}, {}, None)
 
 
 def test_a_difference_is_a_notice_until_no_node_has_changed_for_an_hour():
