@@ -112,7 +112,7 @@ class JobRequests:
     async def _serve_action(self, question: tuple[_Place, JobAction, Spans]) -> Touched:
         place, action, spans = question
         context = self._context
-        if context.node.journal_full():
+        if action != JobAction.CANCEL and context.node.journal_full():  # cancelled jobs no longer keep the disk full
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; no job was changed.")
         queues = self._table.get(GroupId(place.partition_id))
         if place.group not in queues.queues:

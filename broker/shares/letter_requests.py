@@ -173,7 +173,7 @@ class LetterRequests:
 
     async def _serve_action(self, question: tuple[str, bytes, LetterAction, Spans]) -> int:
         group, partition_id, action, spans = question
-        if self._context.node.journal_full():
+        if action != LetterAction.DISCARD and self._context.node.journal_full():  # discarded letters no longer keep the disk full
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; no letter was closed.")
         queues = self._table.get(GroupId(partition_id))
         ledger = await self._ledger(queues, group)

@@ -5,12 +5,17 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from chronik._kafka.client.administration import share_groups
+from chronik._kafka.client.connection.client import Client, parse_servers
+from tests.chaos.disks import Disk, why_unusable
+from tests.conditions import WAIT_S
 from tests.integration.commands import ctl
 from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of
 from tests.processes import NodeProcess, ProcessCluster, wait_until
@@ -71,9 +76,12 @@ def send_until_full(cluster: ProcessCluster, nodes: Sequence[NodeProcess]) -> No
 
 def take_last_byte(node: NodeProcess) -> None:
     """As another program would."""
-    with open(node.directory / "data" / "of-another-program", "ab", buffering=0) as file, suppress(OSError):
-        while True:
-            file.write(bytes(MIB))
+    with open(node.directory / "data" / "of-another-program", "ab", buffering=0) as file:
+        for step in (MIB, 1024):
+            with suppress(OSError):
+                while True:
+                    file.write(bytes(step))
+            os.fsync(file.fileno())
 
 
 def check_recovers(cluster: ProcessCluster) -> None:
@@ -121,6 +129,35 @@ def test_a_remedy_frees_the_disks_of_all_nodes(tmp_path: Path, remedy: str, node
                 take_last_byte(node)
         assert "disk_full" in problems(cluster.nodes[1])
         ctl(cluster, f"{REMEDIES[remedy]} --timeout 120")
+        check_recovers(cluster)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux" or bool(why_unusable()), reason="needs root and loop devices")
+def test_deleted_records_free_ext4_after_two_starts_without_a_byte(tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path, 1)
+    with Disk(tmp_path / "disk", cluster.nodes[1].directory / "data", DISK_MIB + 50), cluster:
+        make_topics(cluster)
+        send_until_full(cluster, [cluster.nodes[1]])
+        restart(cluster)
+        restart(cluster)
+        take_last_byte(cluster.nodes[1])
+        ctl(cluster, f"{REMEDIES['records']} --timeout 120")
+        check_recovers(cluster)
+
+
+@pytest.mark.long
+def test_cancelled_jobs_free_a_disk_whose_journal_is_full(tmp_path: Path) -> None:
+    with on_small_disks(tmp_path, [DISK_MIB]) as cluster:
+        make_topics(cluster)
+        ctl(cluster, "config set group billing share.retention.hold.enable=true")
+        with Client(parse_servers(cluster.bootstrap), WAIT_S) as client:
+            share_groups.reset(client, "billing", {("orders", 0): 0})
+        ctl(cluster, REMEDIES["retention"])
+        send_until_full(cluster, [cluster.nodes[1]])
+        restart(cluster)
+        assert is_full(cluster.nodes[1])
+        ctl(cluster, "jobs billing cancel --waiting --yes --timeout 120")
         check_recovers(cluster)
 
 

@@ -17,6 +17,7 @@ from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import PAUSED_TOPICS, Verdict
 from tests.simulation.queues.wire import jobs_answer, jobs_request, touch_request
 from tests.unit.shares.bench import Bench
+from wal.logs.store import WalStore
 
 
 def with_letters(count, topic=None, broker=None):
@@ -57,6 +58,15 @@ def test_a_group_is_failing_until_its_letters_are_closed():
     assert [state(bench, offset) for offset in range(3)] == [LetterState.RESENT, LetterState.DISCARDED, LetterState.OPEN]
     close(bench, LetterAction.DISCARD, range(3))
     assert (bench.watched().status, bench.watched().open_letters) == ("ok", 0)
+
+
+@pytest.mark.interpreted("replaces a method of the store")
+def test_with_a_full_journal_letters_can_be_discarded_but_not_resent(monkeypatch):
+    full = []
+    monkeypatch.setattr(WalStore, "is_journal_full", lambda _: bool(full))
+    bench = with_letters(2)
+    full.append(True)
+    assert [close(bench, LetterAction.RESEND, range(2)), close(bench, LetterAction.DISCARD, range(2))] == [-1, 2]
 
 
 def test_letters_that_cannot_be_counted_are_not_ok(monkeypatch):
