@@ -216,9 +216,10 @@ damage: $(STAMP)
 	$(BIN)/python -m tests.simulation.whole.damage --damages $(or $(DAMAGES),1000)
 	$(BIN)/python -m tests.chaos.damage --rounds $(or $(ROUNDS),50)
 
-# The disk of one real node is full, then those of all three. SECONDS=60
+# The disk of one real node is full, then those of all three; then each remedy of the runbook (needs root). SECONDS=60
 disk-full: $(STAMP)
 	$(BIN)/python -m tests.chaos.full --seconds $(or $(SECONDS),60)
+	$(BIN)/python -m pytest -m 'slow or long' tests/integration/test_full_disks.py
 
 # The network of three real nodes is cut and slowed down in every way, under load. With network namespaces, or else proxies. ROUNDS=32
 networks: $(STAMP)
