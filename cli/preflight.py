@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from broker.config import NodeConfig, TlsConfig
+from broker.config import NodeConfig
 from broker.network.tls import Certificates
 from broker.remote.bucket import BucketError, open_bucket
 from broker.remote.owner import check_rights
@@ -14,7 +14,8 @@ from chronik._kafka.errors import TlsError
 from cli.config import ConfigError, Settings, node_config
 from cli.disk_links import check_links
 from cli.exits import StartError, check_port
-from cli.start import bound_ports, check_not_kafkas, has_workers
+from cli.next_start import tls_of
+from cli.start import check_not_kafkas, has_workers
 from cli.worker_directories import with_data
 from wal import system
 
@@ -24,28 +25,11 @@ def check_machine(settings: Settings) -> None:
     config = node_config(settings)
     hosts = {*(one.host for one in config.open_listeners), config.admin_host, *([config.raft_host] if config.cluster_enabled else [])}
     checks: list[Callable[[], object]] = [partial(_check_data, settings, config), partial(_check_bucket, config)]
-    checks += [partial(Certificates, tls) for tls in _tls_of(config)]
+    checks += [partial(Certificates, tls) for tls in tls_of(config)]
     checks += [partial(check_port, host, 0, "") for host in sorted(hosts)]
     problems = _problems_of(checks) or _problems_of([partial(_warn_of_own_certificate, settings, config)])
     if problems:
         raise ConfigError(problems)
-
-
-def obstacles_to_restart(running: NodeConfig, load_again: Callable[[], Settings] | None) -> list[str]:
-    """What would stop the next start of a running node: its configuration as it is now, and the addresses and new ports in it. Blocks."""
-    try:
-        config = running if load_again is None else node_config(load_again())
-    except ConfigError as error:
-        return list(error.problems)
-    in_use = {port for _, port, _ in bound_ports(running)}
-    watched = _tls_of(running)  # health reports these files already
-    checks: list[Callable[[], object]] = [partial(Certificates, tls) for tls in _tls_of(config) if tls not in watched]
-    checks += [partial(check_port, host, 0 if port in in_use else port, flag) for host, port, flag in bound_ports(config)]
-    return _problems_of(checks)
-
-
-def _tls_of(config: NodeConfig) -> list[TlsConfig]:
-    return [tls for tls in (*(one.tls for one in config.open_listeners), config.network.tls, config.admin.tls) if tls is not None]
 
 
 def _problems_of(checks: Sequence[Callable[[], object]]) -> list[str]:
@@ -62,9 +46,10 @@ def _warn_of_own_certificate(settings: Settings, config: NodeConfig) -> None:
     """Only a warning, because the other nodes may trust other authorities than this one does."""
     if config.network.tls is None or not config.cluster_enabled:
         return
+    from broker.io.links import own_raft_address
     from broker.io.node_tls import NodeCertificates, PeerRules  # slow to import
 
-    refusal = PeerRules.of(config).refusal(NodeCertificates(config.network.tls).current())
+    refusal = PeerRules.of(config, own_raft_address(config)).refusal(NodeCertificates(config.network.tls).current())
     if refusal:
         text = f"nodes that trust the same authorities as this one would refuse its certificate: {refusal}"
         settings.warnings.append(f"{text}; check the authority, host names and dates of the Raft port's certificate (docs/guides/tls.md)")

@@ -30,6 +30,7 @@ from cli import file_modes, logs
 from cli.config import Settings, kafka_directories, node_config
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError, check_port, explain, next_command
+from cli.next_start import bound_ports, obstacles_to_restart
 from cli.worker_directories import with_data
 from wal import system
 from wal.settings import WalSettings
@@ -233,27 +234,10 @@ def check_ports(config: NodeConfig) -> None:
         check_port(host, port, flag)
 
 
-def bound_ports(config: NodeConfig) -> list[tuple[str, int, str]]:
-    """Host, port and the option that sets it, for each port of the node."""
-    found = [(one.host, one.port, "listeners" if one.name else "--kafka-port") for one in config.open_listeners]
-    found.append((config.admin_host, config.admin_port, "--admin-port"))
-    if config.admin.rest_proxy_port:
-        found.append((config.services_host, config.admin.rest_proxy_port, "rest_proxy_port"))
-    if config.admin.registry_port:
-        found.append((config.services_host, config.admin.registry_port, "schema_registry_port"))
-    if config.cluster_enabled:
-        found.append((config.raft_host, config.raft_port, "--node-addr"))
-    return found
-
-
 def _watch_restart(load_again: Callable[[], Settings] | None, node: Node) -> None:
     from broker.node.health.restart_watch import RestartWatch
 
-    def check_start() -> list[str]:
-        from cli.preflight import obstacles_to_restart  # slow to import
-
-        return obstacles_to_restart(node.base.config, load_again)
-
+    check_start = partial(obstacles_to_restart, node.base.config, load_again)
     node.health.restart_watch = RestartWatch(node.base, node.health.alive, check_start)
 
 

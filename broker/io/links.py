@@ -91,7 +91,7 @@ def _credentials(config: NodeConfig) -> dict[str, Any]:
     from broker.io.node_tls import NodeCertificates, PeerRules
     from broker.security.node_certificates import certificate_refusal, name_in
 
-    certificates = NodeCertificates(network.tls, PeerRules.of(config))
+    certificates = NodeCertificates(network.tls, PeerRules.of(config, own_raft_address(config)))
     current = certificates.current
     refusal = peers and certificate_refusal(peers, current().chain)
     if peers is not None and peers.principal_rules and refusal is None:  # the trust store may be a copy of that for clients

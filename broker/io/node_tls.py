@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from broker.config import NodeConfig, Peers, TlsConfig
 from broker.io.key_stores import as_pem, file_versions, load_files, why_unusable
-from broker.io.links import own_raft_address
 from chronik._base.address import split_address
 from chronik._kafka.errors import TlsError
 from raft.transport.tls import Pem, caller_context, server_context
@@ -35,10 +34,10 @@ class PeerRules(NamedTuple):
     peers: Peers | None = None
 
     @classmethod
-    def of(cls, config: NodeConfig) -> PeerRules:
+    def of(cls, config: NodeConfig, own_address: str) -> PeerRules:
         network = config.network
         verifies_hosts = network.tls is not None and network.tls.verifies_hosts
-        return cls(split_address(own_raft_address(config))[0] if verifies_hosts else "", network.needs_certificates, network.peers)
+        return cls(split_address(own_address)[0] if verifies_hosts else "", network.needs_certificates, network.peers)
 
     def refusal(self, pem: Pem) -> str:
         """Why a node with these files would refuse them from another; "" if it would not. Makes a handshake in memory."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from broker.config import NodeConfig, TlsConfig
 from broker.io.key_stores import as_pem, certificates_of, file_versions, why_unusable
+from broker.io.links import own_raft_address
 from broker.io.tasks import OneAtATime, Spawn
 from broker.node.health.problems import DEGRADED, Problem, utc
 
@@ -69,7 +70,7 @@ class _Watched:
             pem = Pem(*as_pem(self.tls))
         except (OSError, ValueError, TypeError):  # TypeError: an encrypted key without a password
             return ""  # they were replaced again meanwhile
-        refusal = "" if self.taken is None else PeerRules.of(self.node).why_not_renewed(self.taken, pem)
+        refusal = "" if self.taken is None else PeerRules.of(self.node, own_raft_address(self.node)).why_not_renewed(self.taken, pem)
         if not refusal:
             self.taken = pem
         return refusal

@@ -7,7 +7,7 @@ import pytest
 from broker.config import single_node
 from broker.node.health.restart_watch import why_no_connection
 from cli.config import load, node_config
-from cli.preflight import obstacles_to_restart
+from cli.next_start import obstacles_to_restart
 
 
 @pytest.mark.parametrize(
