@@ -67,6 +67,10 @@ class Lines:
         """The lines whose records wait for a place, not only for a turn."""
         return [line for line in dict.fromkeys(self._held.values()) if line.room <= 0 and line]
 
+    def blocking_offset(self) -> int:
+        """An offset that changes when the oldest of the `blocked` lines moves; -1 if there is none."""
+        return min((line.first for line in self.blocked()), default=-1)
+
     def offered(self, wanted: int) -> int:
         """How many records could have their turn now, up to `wanted`."""
         count = 0
@@ -188,6 +192,10 @@ class NewestLines(Lines):
     @property
     def size_bytes(self) -> int:
         return super().size_bytes + RECORD_BYTES * self._later_records + KEY_BYTES * len(self._later)
+
+    def blocking_offset(self) -> int:
+        """The record in a line changes with each new value, also while its key hangs."""
+        return min((offset for offset, line in self._held.items() if line), default=-1)
 
     def announce(self, first: int, keys: Iterable[bytes | None]) -> None:
         for offset, key in enumerate(keys, first):

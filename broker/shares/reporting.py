@@ -66,8 +66,7 @@ class Reporter:
         should_move = jobs.unfinished > jobs.resting and not is_held_back
         unmoved_ms = self._moves.measure(ledger.moves, should_move, now_ms)
         first_parked = list(islice(ledger.waiting.parked_runs(), 1))
-        first_blocked = min((line.first for line in lines.blocked()), default=-1)
-        in_line_ms = self._first_in_line.measure(first_blocked, jobs.behind_key > 0, now_ms)
+        in_line_ms = self._first_in_line.measure(lines.blocking_offset(), jobs.behind_key > 0, now_ms)
         due_offset = min([ledger.end_offset, *(run.first for run in (*ready, *first_parked) if not run.due_ms)])
         return Position(
             start_offset=max(min(ledger.end_offset, ledger.waiting.first_offset, *ledger.runs), partition.log_start_offset),

@@ -1,11 +1,18 @@
-"""The limits that a handler declares for its topic, and how they become settings of its group (docs/adr/0144)."""
+"""The limits that a handler declares for its topic, and how they become settings of its group (docs/adr/0144).
+
+When versions of a service differ in them, the process that has started last declares them. They hold while the group has a member with these limits.
+"""
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from typing import NamedTuple
+from zlib import crc32
 
-from chronik._kafka.client.errors import UnsupportedApiError
+from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
 from chronik._kafka.client.queues.group_setup import GroupSetup
 from chronik._kafka.limits import (
     DECLARED,
@@ -22,6 +29,9 @@ from chronik._kafka.limits import (
 
 log = logging.getLogger("chronik")
 
+MARK = "~"
+"""In the name of a member, it is followed by a hash of its limits."""
+
 
 class Limits(NamedTuple):
     """The arguments of `Topic.handler` that the brokers enforce."""
@@ -34,6 +44,8 @@ class Limits(NamedTuple):
         """Raises ValueError."""
         if self.rate is not None and not (isinstance(self.rate, str) and read_rate(self.rate)):
             raise ValueError(f"rate is {self.rate!r}, but must be a text with whole numbers, {RATE_EXAMPLES}")
+        if not isinstance(self.latest, bool):
+            raise TypeError(f"latest is {self.latest!r}, but must be True or False")
         if self.per_key is None:
             return
         if type(self.per_key) is not int or not 1 <= self.per_key <= KEY_CONCURRENCY_MAX:
@@ -56,9 +68,63 @@ def declare_limits(group: GroupSetup, topic: str, limits: Limits) -> None:
     for name, value in limits.values().items():
         wanted = [] if value is None else [Entry(topic, value)]
         present = [entry for entry in read_entries(group.value(name + DECLARED)) if entry.topic == topic]
+        if present and not wanted:
+            log.warning("Group %s loses %s=%s, because the handler does not declare it", group.name, name + DECLARED, present[-1])
         if present != wanted:
             group.replace_items(name + DECLARED, list(map(str, present)), list(map(str, wanted)))
         chosen = entry_for(topic, group.value(name))
         if value is not None and chosen is not None and chosen.value != value:
             text = "Group %s has %s=%s from an operator, which holds for topic %s in place of the handler's %s. To end that, run: %s"
             log.warning(text, group.name, name, chosen, topic, value, f"kraft-ctl config unset group {group.name} {name}")
+
+
+def mark_of(values: Mapping[str, str | None]) -> str:
+    """Return the part of a member's name that shows its limits; "" if it has none."""
+    return f"{MARK}{crc32(repr(list(values.values())).encode()):08x}" if any(values.values()) else ""
+
+
+class LimitsWatch:
+    """Declares a handler's limits again when the processes that have declared others are gone, as after a canary or a rollback.
+
+    `member`: the name of the handler in its group. `_reported`: the mark of the other limits that it has warned of.
+    """
+
+    def __init__(self, group: str, topic: str, limits: Limits, member: str) -> None:
+        self._group = group
+        self._topic = topic
+        self._limits = limits
+        self._member = member
+        self._reported: str | None = None
+
+    def __call__(self, client: Client, settings: Mapping[str, str]) -> None:
+        """`settings`: those that the group has. Raises ClientError."""
+        declared = {name: self._declared(settings.get(name + DECLARED, "")) for name in self._limits.values()}
+        if declared == self._limits.values():
+            self._reported = None
+            return
+        try:
+            self._contend(client, mark_of(declared))
+        except RefusedError as error:
+            if error.code not in DENIED:
+                raise
+            self._warn_once(mark_of(declared), str(error))
+
+    def _declared(self, setting: str) -> str | None:
+        values = [entry.value for entry in read_entries(setting) if entry.topic == self._topic]
+        return values[-1] if values else None
+
+    def _contend(self, client: Client, mark: str) -> None:
+        found = describe_members(client, self._group)
+        members = found["members"] if found else ()
+        readers = [one["member"] for one in members if any(place["topic"] == self._topic for place in one["assignment"])]
+        if self._member not in readers:
+            return  # it has yet to join, or is stopping
+        if any(mark in name if mark else MARK not in name for name in readers):
+            self._warn_once(mark, "they hold while the process that has declared them runs")
+        else:
+            declare_limits(GroupSetup(client, self._group), self._topic, self._limits)
+
+    def _warn_once(self, mark: str, reason: str) -> None:
+        if mark != self._reported:
+            self._reported = mark
+            log.warning("Group %s has other limits for topic %s than this handler declares: %s", self._group, self._topic, reason)

@@ -32,8 +32,9 @@ from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError,
 from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, report
 from chronik._topics.handlers import Handler
 from chronik._topics.hooks import Hook, call_hooks
+from chronik._topics.limits import LimitsWatch, mark_of
 from chronik._topics.link import link_to
-from chronik._topics.provisioning import create_topic, ensure_group
+from chronik._topics.provisioning import GroupPlan, create_topic, ensure_group
 from chronik._topics.record import received
 from chronik._topics.suspects import SUSPECTS_TURN
 from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
@@ -153,8 +154,9 @@ class Worker:
         handler = self.handler
         self._context = copy_context()
         self._owner = asyncio.current_task()
-        provisioner = Provisioner(handler.group.name, self._create_topic, self._ensure_group, None, log)
         member = self._member_name()
+        limits_watch = LimitsWatch(handler.group.name, handler.topic, self._plan.limits, member)
+        provisioner = Provisioner(handler.group.name, self._create_topic, self._ensure_group, None, log, limits_watch)
         consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, provisioner, self._call_for_jobs, log, member)
         self._consumer = consumer
         self.errors = consumer.errors
@@ -207,13 +209,17 @@ class Worker:
             await on_own_thread(close)
 
     def _member_name(self) -> str:
-        return member_name(self.handler.name)
+        return member_name(self.handler.name[:90] + mark_of(self._plan.limits.values()))
 
     def _create_topic(self, client: Client, name: str) -> None:
         create_topic(client, name)
 
+    @property
+    def _plan(self) -> GroupPlan:
+        return self.handler.group
+
     def _ensure_group(self, client: Client) -> None:
-        self._delivery_limit = ensure_group(self.handler.group, self.handler.topic, client)
+        self._delivery_limit = ensure_group(self._plan, self.handler.topic, client)
 
     def _prepare(self) -> None:
         try:

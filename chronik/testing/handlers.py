@@ -25,7 +25,7 @@ from chronik._topics.errors import translated
 from chronik._topics.failures import Decision, Outcome
 from chronik._topics.handlers import Handler, handlers_of
 from chronik._topics.hooks import inside_lifespans
-from chronik._topics.provisioning import ensure_group
+from chronik._topics.provisioning import GroupPlan
 from chronik._topics.record import due_time
 from chronik._topics.running import working
 from chronik._topics.schedules.declaring import rules
@@ -88,9 +88,10 @@ class _TestWorker(Worker):
         self.postponed: dict[Job, Decision] = {}
         self._failures = failures
 
-    def _ensure_group(self, client: Client) -> None:
+    @property
+    def _plan(self) -> GroupPlan:
         plan = self.handler.group
-        self._delivery_limit = ensure_group(plan._replace(limits=plan.limits._replace(rate=None)), self.handler.topic, client)
+        return plan._replace(limits=plan.limits._replace(rate=None))
 
     def _prepare(self) -> None:
         super()._prepare()

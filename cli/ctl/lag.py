@@ -83,15 +83,25 @@ def lag(
 
 def _meaning(group: Mapping[str, Any]) -> str | None:
     is_held_up = any(one["reason"] not in CHOSEN_OBSTACLES for one in group.get("waiting", ()))
+    if any(map(_is_stopped_schedule, group.get("waiting", ()))):
+        return "is a schedule that no process runs"
     if is_held_up and group["status"] != "paused":
         return "has jobs that wait; see below"
     return REASONS.get("failing" if group["status"] == "warning" and _failure_lines(group) else group["status"])
+
+
+def _is_stopped_schedule(waiting: Mapping[str, Any]) -> bool:
+    """Only a schedule needs members while it has no job."""
+    return bool(waiting["reason"] == "no_members" and not waiting["records"])
 
 
 def waiting_lines(group: Mapping[str, Any]) -> list[str]:
     """What keeps the jobs of a share group waiting, or from succeeding. Nodes before 0.5.0 do not tell."""
     lines = []
     for one in group.get("waiting", ()):
+        if _is_stopped_schedule(one):
+            lines.append("no process runs this schedule; start one, or remove the schedule (docs/guides/schedules.md)")
+            continue
         jobs = counted(one["records"], "job") if one["records"] else "jobs"
         state = f"waiting in {one['topic']}"
         if one["reason"] == "long_running":

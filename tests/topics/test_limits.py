@@ -128,3 +128,23 @@ async def test_the_last_version_that_starts_declares_the_limits_and_an_operator_
     assert "share.rate.limit=calls:1/s from an operator" in caplog.text
     await start_and_stop(calls)
     assert await declared(RATE) == "edits:5/s"
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("canary_limits", [{}, {"rate": "50/s"}])
+async def test_the_limits_of_a_canary_end_with_it(kafka, caplog, monkeypatch, canary_limits):
+    def declared():
+        return settings(kafka, "group", "crm")[RATE + DECLARED]
+
+    def canary(value):
+        pass
+
+    monkeypatch.setattr("chronik._kafka.client.queues.share_membership.REFRESH_S", 0.2)
+    calls.handler(group="crm", rate="2/s")(ignore)
+    calls.handler(group="crm", **canary_limits)(canary)
+    async with chronik.running(ignore):
+        await calls.asend(1)
+        await kafka.async_wait_for(lambda: kafka.lag("crm") == 0, PATIENCE_S)
+        async with chronik.running(canary):
+            await kafka.async_wait_for(lambda: "other limits for topic calls" in caplog.text, PATIENCE_S)
+        await kafka.async_wait_for(lambda: declared() == "calls:2/s", PATIENCE_S)

@@ -13,6 +13,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches
+from chronik._kafka.sharing import Verdict
 from tests.examples import examples
 from tests.simulation.queues.wire import group_settings
 from tests.unit.shares.bench import Bench
@@ -136,7 +137,21 @@ def test_the_newest_waits_until_the_end_of_the_older_ones_is_committed(monkeypat
     assert get(member) == [1]
 
 
-def test_a_cancellation_keeps_the_turns(monkeypatch):
+def test_a_key_that_hangs_is_not_ok_while_its_values_replace_each_other():
+    bench = Bench(LATEST, broker={"group.share.record.lock.duration.ms": "2000"})
+    send(bench, "a")
+    member = bench.join()
+    assert get(member) == [0]
+    for _ in range(8):
+        send(bench, "ab")
+        (offset,) = get(member)
+        assert not member.acknowledge((0, 0, Verdict.RENEW), (offset, offset, ACCEPT), is_renew_ack=True)
+        bench.wait(700)
+        found = reasons(bench)
+    assert found == ("warning", [("key_blocked", 1)])
+
+
+def test_a_cancellation_keeps_the_turns():
     bench = Bench(ON)
     send(bench, "aaabbb")
     member = bench.join()

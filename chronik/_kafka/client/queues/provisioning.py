@@ -24,6 +24,8 @@ _DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 
 Create = Callable[[Client, str], None]
 """Requests a topic by its name."""
+Revisit = Callable[[Client, Mapping[str, str]], None]
+"""Gets the settings that a group has of its own, every few seconds."""
 
 
 def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
@@ -69,26 +71,26 @@ class _GroupWatch:
         self._group = group
         self._ensure_group = ensure_group
         self._log = log
-        self._settings: dict[str, str] = {}  # those that the group itself had at the last look
+        self.settings: dict[str, str] = {}  # those that the group itself had at the last look
         self._missing: str | None = None  # the dead-letter topic that it has warned of
 
     def set_up(self, client: Client) -> None:
         self._ensure_group(client)
-        self._settings = self._read(client)
+        self.settings = self._read(client)
 
     def repair(self, client: Client) -> None:
         """Raises ClientError if settings cannot be restored, because jobs could be lost without them."""
         present = self._read(client)
-        deleted = self._settings.keys() - present.keys()
+        deleted = self.settings.keys() - present.keys()
         if deleted:
             self.set_up(client)
         else:
-            self._settings = present
-        restored = sorted(deleted & self._settings.keys())
+            self.settings = present
+        restored = sorted(deleted & self.settings.keys())
         if restored:
             self._log.warning("Settings of group %s were deleted, and are set again: %s", self._group, ", ".join(restored))
-        if self._settings.get(_DEAD_LETTER_TOPIC):
-            self._repair_dead_letters(client, self._settings[_DEAD_LETTER_TOPIC])
+        if self.settings.get(_DEAD_LETTER_TOPIC):
+            self._repair_dead_letters(client, self.settings[_DEAD_LETTER_TOPIC])
 
     def _read(self, client: Client) -> dict[str, str]:
         return {row["name"]: row["value"] for row in topics.settings(client, "group", self._group) if row["changed"]}
@@ -123,7 +125,16 @@ class Provisioner:
     `ensure_group` gives the group its settings. `retention_ms`: that of a topic that the group holds; None for the brokers' default.
     """
 
-    def __init__(self, group: str, create: Create, ensure_group: Callable[[Client], None], retention_ms: str | None, log: logging.Logger) -> None:
+    def __init__(
+        self,
+        group: str,
+        create: Create,
+        ensure_group: Callable[[Client], None],
+        retention_ms: str | None,
+        log: logging.Logger,
+        revisit: Revisit | None = None,
+    ) -> None:
+        self._revisit = revisit
         self._group = group
         self._create = create
         self._retention_ms = retention_ms
@@ -141,6 +152,8 @@ class Provisioner:
             self._note_ids(existing)
             return  # the group has yet to begin
         self._group_watch.repair(client)
+        if self._revisit is not None:
+            self._revisit(client, self._group_watch.settings)
         unbounded = {name: topic_id for name, topic_id in existing.items() if topic_id not in self._bounded}
         if unbounded:
             self._bound_retention(client, unbounded)
