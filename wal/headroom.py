@@ -48,10 +48,10 @@ class Headroom:
                 file.close()
         return bool(short)
 
-    def refill(self) -> None:
-        """Grow the files to their size, or as far as there is space."""
+    def refill(self, spared_bytes: int = 0) -> None:
+        """Grow the files to their size, or until only `spared_bytes` are free."""
         try:
-            sizes = [self._grow(path) for path in self._paths]
+            sizes = [self._grow(path, spared_bytes) for path in self._paths]
         except OSError as error:
             if not is_disk_full(error):
                 raise
@@ -59,21 +59,21 @@ class Headroom:
         self.is_whole = all(size >= self._size_bytes for size in sizes)
 
     @contextmanager
-    def lent(self) -> Iterator[None]:
-        """Let a job use the space if the disk has no other. What it leaves is taken back at once, before another program gets it."""
+    def lent(self, spared_bytes: int = 0) -> Iterator[None]:
+        """Let a job use the space if the disk has no other. All but `spared_bytes` of the rest is taken back before another program gets it."""
         released = self.release()
         try:
             yield
         finally:
             if released:
-                self.refill()
+                self.refill(spared_bytes)
 
-    def _grow(self, path: str) -> int:
+    def _grow(self, path: str, spared_bytes: int) -> int:
         """Returns the new size."""
         file = self._fs.open(path, write=True, create=True)
         try:
             size = file.size()
-            available = self._fs.free_bytes(parent(path)) // BLOCK_BYTES * BLOCK_BYTES
+            available = max(self._fs.free_bytes(parent(path)) - spared_bytes, 0) // BLOCK_BYTES * BLOCK_BYTES
             end = min(self._size_bytes, size + available)
             for position in range(size, end, STEP_BYTES):
                 file.pwrite(bytes(min(STEP_BYTES, end - position)), position)

@@ -42,6 +42,8 @@ KEPT_SHARE = 8
 """On a full disk, records leave one part in so many of the last journal file to votes, commands and `__meta`."""
 SMALL_FILES = 8
 """The headroom holds so many of the small journal files with which a node starts on a full disk."""
+SPARED_SHARE = 16
+"""After such a start, one part in so many of the headroom stays free for the node's own small files, until the first background job."""
 
 
 def no_timestamps(_: object) -> int:
@@ -113,7 +115,6 @@ class WalStore:
         opened = open_directory(self.fs, self.directory, self.settings)
         self._lock = opened.lock
         try:
-            self.headroom.release()  # for the files that a start writes
             scan, checkpoint = opened.scan, opened.checkpoint
             journal = self._journal
             journal.salt = opened.salt
@@ -149,16 +150,22 @@ class WalStore:
                     self.recovery_notes.append(f"{log.topic}/{log.partition} quarantined: {reason}")
             for file in opened.files:
                 journal.add(file)
-            journal.mark = open_mark(self.fs, self.directory, opened.salt)
-            if not journal.free:
-                self._add_first_file()
-            self.note_space(self.disks.free_bytes())  # on a full disk, old journal files are emptied in another way
-            self._flushes.enter_next()
-            self._seal_recovered()
-            self._trash.recover()
+            with self.headroom.lent(self.settings.headroom_bytes // SPARED_SHARE):
+                self._begin_writing()
         except BaseException:
             self._close_files()
             raise
+
+    def _begin_writing(self) -> None:
+        """The part of a start that may need space."""
+        journal = self._journal
+        journal.mark = open_mark(self.fs, self.directory, journal.salt)
+        if not journal.free:
+            self._add_first_file()
+        self.note_space(self.disks.free_bytes())  # on a full disk, old journal files are emptied in another way
+        self._flushes.enter_next()
+        self._seal_recovered()
+        self._trash.recover()
 
     def _seal_recovered(self) -> None:
         """Write a seal block before anything else: later damage in the recovered flushes can then not be taken for a torn tail."""

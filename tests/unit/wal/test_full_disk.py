@@ -122,6 +122,16 @@ def test_a_crash_while_deleted_records_are_skipped_loses_no_later_entry(steps: i
     assert again.first_index <= 1 + (again.applied_state.index if again.applied_state else 0), "the state can be brought up to date"
 
 
+def test_a_checkpoint_after_skipped_entries_has_no_state_from_before_them() -> None:
+    disk = filled(WITH_HEADROOM)
+    deleted = disk.log.last_index
+    disk.log.capture_state = lambda: AppliedState(deleted - 1, b"earlier")  # as if the checkpoint had begun before the deletion
+    delete_records(disk)
+    disk.work(100)
+    disk.restart()
+    assert (disk.log.first_index, disk.log.applied_state) == (deleted + 1, AppliedState(deleted, b"state"))
+
+
 @pytest.mark.parametrize("restarts", [0, 1, 3])
 @pytest.mark.parametrize("whole_log", [False, True])
 def test_a_disk_without_a_free_byte_is_freed(whole_log: bool, restarts: int) -> None:
@@ -136,6 +146,19 @@ def test_a_disk_without_a_free_byte_is_freed(whole_log: bool, restarts: int) -> 
     disk.work(100)
     assert not disk.store.disk_full and not disk.store.is_removing(disk.log.group_id)
     assert disk.fs.size("/d/headroom") == WITH_HEADROOM.headroom_bytes
+
+
+def test_a_start_takes_the_headroom_back_before_another_program_gets_it() -> None:
+    disk = filled(WITH_HEADROOM)
+    for _ in range(2):
+        disk.fs.crash(Random(1), "none")
+        open_store(disk.fs, WITH_HEADROOM)
+        assert disk.free() > 0, "the node still writes its incarnation"
+        disk.fs.faults.free_bytes = 0
+    disk.restart()
+    delete_records(disk)
+    disk.work(100)
+    assert not disk.store.disk_full
 
 
 def test_records_leave_the_end_of_a_journal_that_cannot_grow_to_deletions() -> None:
