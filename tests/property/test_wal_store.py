@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
@@ -15,11 +16,14 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from chronik._base.errors import TemporaryError
 from tests.examples import examples
-from tests.memory_filesystem import MemoryFileSystem
+from tests.simulation.files import PowerCut, SimFileSystem
 from wal.api import AppliedState, HardState, Job, RewriteJob
 from wal.entry import Buffer, Entry, GroupId, group_id
+from wal.headroom import Headroom
+from wal.journal.journal import Journal
 from wal.logs.early import EarlyWrites, Withdrawal
 from wal.logs.store import WalStore
+from wal.logs.write_behind import WriteBehind
 from wal.settings import BLOCK_BYTES, WalSettings
 
 SETTINGS = WalSettings(
@@ -123,7 +127,7 @@ class WalMachine(RuleBasedStateMachine):
     @initialize(seed=st.integers(0, 1 << 30))
     def start(self, seed: int) -> None:
         self.random = Random(seed)
-        self.fs = MemoryFileSystem(Random(seed))
+        self.fs = SimFileSystem(Random(seed))
         self.fs.mkdir("/data")
         self.open()
         for gid in GROUPS:
@@ -327,11 +331,12 @@ class WalMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.store is not None)
     @rule(keep=st.sampled_from(["random", "random", "all", "none"]))
-    def crash(self, keep: str) -> None:
+    def crash(self, keep: str, stays_full: bool = False) -> None:
         self.flush = self.background = None
         before = {g: (log.flushed_index, log.durable.hard_state, log.durable.start_offset) for g, log in self.store.groups.items()}
         self.fs.crash(self.random, keep)  # type: ignore[arg-type]
-        self.fs.faults.free_bytes = None
+        if not stays_full:
+            self.fs.faults.free_bytes = None
         self.reopen(before)
 
     @rule(times=st.integers(2, 3))
@@ -537,6 +542,65 @@ def run_busy(seed):
 def test_any_schedule_keeps_a_log_of_many_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("wal.segments.rewriting.STEP_BYTES", 1)
     assert sum(run_schedule(seed, 250, MANY_SEGMENTS).merged for seed in range(30)) > 20
+
+
+WITH_HEADROOM = replace(ROOMY, headroom_bytes=128 << 10)
+
+
+def delete_on_full_disk(seed: int) -> None:
+    """Delete records while the disk has no free byte, and lose power at any write of the work that follows. The disk is still full at the start."""
+    random = Random(seed)
+    machine = WalMachine(WITH_HEADROOM)
+    machine.start(seed)
+
+    def write() -> None:
+        for gid in random.choices(GROUPS, (4, 1, 1), k=random.randint(1, 4)):
+            machine.append(gid, [random.randrange(3000) for _ in range(random.randint(1, 3))], random.random() < 0.2)
+            machine.work(random.randint(1, 2))
+            machine.commit(gid, random.choice((0.5, 1, 1)))
+            if random.random() < 0.3:
+                machine.start_segment(False)
+            machine.readable()
+
+    for _ in range(4):
+        machine.disk(None)
+        while not machine.store.headroom.is_whole:
+            machine.work(1)
+        write()
+        machine.disk(0)
+        write()
+        machine.start_segment(False)
+        machine.release(random.choice((0.7, 1, 1)))
+        machine.fs.fuse = random.randrange(60)
+        with suppress(PowerCut):
+            write()
+            machine.merge(random.randint(1, 8))
+            machine.work(20)
+        machine.fs.fuse = None
+        machine.crash(random.choice(["random", "random", "all", "none"]), stays_full=True)
+        machine.readable()
+
+
+@pytest.mark.slow
+def test_power_cuts_on_a_full_disk_keep_all_records_that_are_not_deleted(monkeypatch):
+    seen = Counter()
+
+    def count(owner, name):
+        original = getattr(owner, name)
+
+        def counted(*arguments):
+            result = original(*arguments)
+            seen[name] += result is not False
+            return result
+
+        monkeypatch.setattr(owner, name, counted)
+
+    count(WriteBehind, "_skip")
+    count(Headroom, "release")
+    count(Journal, "add_small")
+    for seed in range(40):
+        delete_on_full_disk(seed)
+    assert min(seen["_skip"], seen["release"], seen["add_small"]) > 20, seen
 
 
 TestWal = WalMachine.TestCase
