@@ -20,7 +20,7 @@ def prune(arguments: argparse.Namespace) -> int:
     result = pruning.prune(url_of(arguments.url), link_to(CLUSTER))
     print(f"Expired ids that are deleted: {result.rows}")
     if result.problems:
-        raise TopicError("\n".join(result.problems))
+        raise TopicError("\n".join(result.problems.values()))
     return 0
 
 

@@ -19,6 +19,8 @@ RENEWAL_S = 1.0
 TRUSTED_S = 2.0
 RELAY_LOST_S = 2 * LEASE_S
 """By then, a relay that stands by would have taken over."""
+PRUNING_PREFIX = "pruning: "
+"""It marks a problem that holds back no row. One column has both kinds, so that the tables of every release can report them."""
 
 
 class LeaseLostError(Exception):

@@ -36,6 +36,7 @@ class _Gauges(Collector):
         yield GaugeMetricFamily("chronik_outbox_unserved_rows", "Rows that wait in other schemas, whose outboxes have no relay.", unserved)
         is_impeded = status.problem is not None or status.doubt is not None
         yield GaugeMetricFamily("chronik_outbox_relay_problem", "1 if the relay cannot send some rows, or may not see all.", is_impeded)
+        yield GaugeMetricFamily("chronik_outbox_pruning_problem", "1 if the relay cannot delete handled ids.", status.pruning_problem is not None)
 
 
 def serve_metrics(url: str, host: str, port: int) -> None:

@@ -7,11 +7,13 @@ rows of all such values, and only then deletes those that have expired. If the c
 from __future__ import annotations
 
 import logging
+import shlex
 import threading
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from chronik._clock import monotonic
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
@@ -23,12 +25,15 @@ from chronik._topics.link import Link
 from chronik._topics.outbox.database import open_database
 from chronik._topics.outbox.handled import Condition, Handled, Source
 from chronik._topics.outbox.home import Home, check_home
+from chronik._topics.outbox.lease import PRUNING_PREFIX
 from chronik._topics.outbox.tables import printable
 
 log = logging.getLogger("chronik")
 
 INTERVAL_S = 6 * 3600.0
-RETRY_S = 600.0
+RETRY_S_MIN = 5.0
+RETRY_S_MAX = 60.0
+SLOW_RETRY_S_MAX = 600.0
 PAGE_IDS = 500
 PAGE_S = 1.0
 """It limits the memory that a page of large values takes."""
@@ -39,20 +44,22 @@ class Pruned:
     """The result of a pass. `problems`: one line for each group and topic whose rows had to stay."""
 
     rows: int = 0
-    problems: list[str] = field(default_factory=list)
+    problems: dict[Source, str] = field(default_factory=dict)
 
 
-def prune(url: str, link: Link) -> Pruned:
-    """Make one pass over all groups. Raises DatabaseError if the table cannot be read."""
+def prune(url: str, link: Link, only: Collection[Source] | None = None) -> Pruned:
+    """Make one pass over all groups and topics, or over those in `only`. Raises DatabaseError if the table cannot be read."""
     result = Pruned()
     with open_database(url) as database, link.client() as client:
         handled = Handled(database)
         for source in handled.sources() if handled.exists() else ():
+            if only is not None and source not in only:
+                continue
             try:
                 check_home(database, Home.of(link, client))  # another cluster can have the same group, with other jobs
                 result.rows += _prune_source(handled, client, source)
             except (ClientError, OSError, TopicError) as error:
-                result.problems.append(printable(f"the handled ids of group {source.group} in topic {source.topic} stay: {explained(error)}"))
+                result.problems[source] = printable(f"the handled ids of group {source.group} in topic {source.topic} stay: {explained(error)}")
     return result
 
 
@@ -60,7 +67,8 @@ def _prune_source(handled: Handled, client: Client, source: Source) -> int:
     """A job can become a letter, and a letter a job, while they are listed. So the letters are listed before and after the jobs."""
     began_s = handled.now_s()
     if all(topic != source.topic for topic, _ in share_groups.positions(client, source.group)):
-        raise TopicError("the group does not read this topic in this cluster. If it is gone for good, run `chronik outbox forget`")
+        forget = shlex.join(["chronik", "outbox", "forget", "--group", source.group, "--topic", source.topic, "--all"])
+        raise TopicError(f"the group does not read this topic in this cluster. If it is gone for good, run `{forget}`")
     for pages in (_open_letters, _unfinished_jobs, _open_letters):
         for ids in pages(client, source):
             handled.renew(source, ids)
@@ -85,32 +93,62 @@ def _open_letters(client: Client, source: Source) -> Iterator[list[str]]:
         raise TopicError(f"its dead letters cannot be listed without the right to READ the topic {min(letters.hidden_topics)}")
 
 
+class Pruner:
+    """The relay's passes. After a failure, it retries only the groups and topics that have failed.
+
+    `problem`, which any thread may read: why ids stay, once a retry has failed, too. It begins with `PRUNING_PREFIX`.
+    """
+
+    def __init__(self, url: str, link: Link) -> None:
+        self.problem: str | None = None
+        self._url = url
+        self._link = link
+        self._pending: Collection[Source] | None = None  # None: all
+        self._failures: list[str] = []  # of the last attempt
+
+    def run(self, ended: threading.Event) -> None:
+        while not ended.is_set():
+            next_pass_s = monotonic() + INTERVAL_S
+            self._pending = None
+            self._finish_pass(ended, next_pass_s)
+            ended.wait(next_pass_s - monotonic())
+
+    def _finish_pass(self, ended: threading.Event, deadline_s: float) -> None:
+        """An attempt can read a group's whole backlog, so a slow one is followed by a long pause."""
+        pause_s = RETRY_S_MIN
+        while monotonic() < deadline_s:
+            began_s = monotonic()
+            self._report(self._attempt())
+            if not self._failures or ended.wait(max(pause_s, min(10 * (monotonic() - began_s), SLOW_RETRY_S_MAX))):
+                return
+            pause_s = min(2 * pause_s, RETRY_S_MAX)
+
+    def _attempt(self) -> list[str]:
+        """Return its failures."""
+        try:
+            result = prune(self._url, self._link, self._pending)
+        except TopicError as error:
+            return [f"the handled ids stay: {error}"]
+        if result.rows:
+            log.info("Outbox: deleted %d handled ids that have expired", result.rows)
+        self._pending = set(result.problems)
+        return list(result.problems.values())
+
+    def _report(self, failures: list[str]) -> None:
+        for failure in failures:
+            if failure not in self._failures:
+                log.warning("Outbox: %s", failure)
+        self.problem = PRUNING_PREFIX + failures[0] if failures and self._failures else None
+        self._failures = failures
+
+
 @contextmanager
-def pruning(url: str, link: Link) -> Iterator[None]:
+def pruning(url: str, link: Link) -> Iterator[Pruner]:
     """Inside it, a thread makes a pass at once, and then at intervals. The end waits for none, because a pass may be cut off at any point."""
+    pruner = Pruner(url, link)
     ended = threading.Event()
-
-    def run() -> None:
-        pause_s = 0.0
-        while not ended.wait(pause_s):
-            pause_s = INTERVAL_S if _prune_and_log(url, link) else RETRY_S
-
-    threading.Thread(target=run, name="chronik-pruning", daemon=True).start()
+    threading.Thread(target=pruner.run, args=[ended], name="chronik-pruning", daemon=True).start()
     try:
-        yield
+        yield pruner
     finally:
         ended.set()
-
-
-def _prune_and_log(url: str, link: Link) -> bool:
-    """Return False if the pass has achieved nothing but problems."""
-    try:
-        result = prune(url, link)
-    except TopicError as error:
-        log.warning("Outbox: the handled ids stay: %s", error)
-        return False
-    for problem in result.problems:
-        log.warning("Outbox: %s", problem)
-    if result.rows:
-        log.info("Outbox: deleted %d handled ids that have expired", result.rows)
-    return bool(result.rows or not result.problems)

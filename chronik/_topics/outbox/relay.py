@@ -22,7 +22,7 @@ from chronik._topics.outbox.database import Database, DatabaseError, open_databa
 from chronik._topics.outbox.home import Home, HomeGuard, WrongClusterError, check_home
 from chronik._topics.outbox.inspection import OUTDATED, check_rights, inspect_for_relay, is_outdated
 from chronik._topics.outbox.lease import RENEWAL_S, Lease, LeaseLostError
-from chronik._topics.outbox.pruning import pruning
+from chronik._topics.outbox.pruning import Pruner, pruning
 from chronik._topics.outbox.rounds import TopicRelay
 from chronik._topics.outbox.store import Store, UnchangedRowError
 
@@ -101,8 +101,8 @@ class Relay:
                 return
             log.info("Outbox: relaying to %s", self._link.name)
             try:
-                with pruning(self._url, self._link):
-                    _LeaseTerm(database, lease, self._link).run(self._stopping)
+                with pruning(self._url, self._link) as pruner:
+                    _LeaseTerm(database, lease, self._link, pruner).run(self._stopping)
                 lease.release()
             except LeaseLostError:
                 log.warning("Outbox: another relay has taken over, or a command has changed the outbox")
@@ -124,8 +124,9 @@ class Relay:
 class _LeaseTerm:
     """The work of a relay for as long as it has the lease. The rounds run on other threads, so that the lease is renewed meanwhile."""
 
-    def __init__(self, database: Database, lease: Lease, link: Link) -> None:
+    def __init__(self, database: Database, lease: Lease, link: Link, pruner: Pruner) -> None:
         self._database = database
+        self._pruner = pruner
         self._store = Store(database, lease)
         self._home = HomeGuard(database, lease, link)
         self._link = link
@@ -220,7 +221,7 @@ class _LeaseTerm:
         reported = [one.error for one in self._backoffs.values() if one.has_warned and one.error is not None]
         lasting = [one.lasting(now_s, OFFER_S) for one in self._backoffs.values()]
         is_cut_off = any(error is not None and _may_be_own(error) for error in lasting)
-        self._store.lease.renew(explained(reported[0]) if reported else self._doubt, is_cut_off)
+        self._store.lease.renew(explained(reported[0]) if reported else self._doubt or self._pruner.problem, is_cut_off)
 
 
 def _may_be_own(error: Exception) -> bool:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox.database import Database
 from chronik._topics.outbox.inspection import OUTDATED, inspect_for_relay, inspect_for_status, is_outdated
-from chronik._topics.outbox.lease import end_tenure, has_relay_sql
+from chronik._topics.outbox.lease import PRUNING_PREFIX, end_tenure, has_relay_sql
 from chronik._topics.outbox.store import HELD
 from chronik._topics.outbox.tenants import OtherOutbox, other_outboxes, other_schemas
 
@@ -41,6 +41,7 @@ class Status:
     """`relay`: the one at work, if there is any. `problem`: why it cannot send. `refused`: the first rows that are set aside.
 
     `doubt`: why the reader may not have seen all rows. `other_outboxes`: those of `other_schemas` that may have rows.
+    `pruning_problem`: why the relay cannot delete handled ids.
     """
 
     relay: str | None
@@ -51,6 +52,7 @@ class Status:
     other_outboxes: list[OtherOutbox]
     doubt: str | None
     is_outdated: bool
+    pruning_problem: str | None
 
     @property
     def waiting(self) -> int:
@@ -84,6 +86,10 @@ class Status:
         for other in self.other_outboxes:
             if other.waiting is None:
                 return WARNING, f"the outbox in schema {other.schema} cannot be read; grant select on its tables, or pass --own-schema"
+            if other.set_aside:
+                return WARNING, f"{other.set_aside} rows are set aside in schema {other.schema}; see the status of that outbox"
+        if self.pruning_problem is not None:
+            return WARNING, "the relay cannot prune the handled ids, so their table grows"
         return OK, "a relay is running"
 
     def lines(self) -> Iterator[str]:
@@ -91,6 +97,8 @@ class Status:
             yield f"relay: {self.relay}"
         if self.problem is not None:
             yield f"problem: {self.problem}"
+        if self.pruning_problem is not None:
+            yield f"pruning: {self.pruning_problem}"
         for one in self.topics:
             age = f", the oldest for {one.oldest_seconds:.1f} s" if one.waiting else ""
             yield f"topic {one.topic}: {one.waiting} waiting{age}, {one.set_aside} set aside"
@@ -117,8 +125,12 @@ def read_status(database: Database, with_others: bool = True) -> Status:
     )
     topics = [TopicStatus(topic, waiting, max(age_s or 0.0, 0.0), aside) for topic, waiting, age_s, aside in counts]
     owner, problem = relays[0] if relays else (None, None)
+    pruning_problem = None
+    if problem is not None and problem.startswith(PRUNING_PREFIX):
+        pruning_problem = problem.removeprefix(PRUNING_PREFIX)
+        problem = None
     others = list(other_outboxes(database)) if with_others else []
-    return Status(owner, problem, topics, refused_rows(database), other_schemas(database), others, doubt, is_outdated(database))
+    return Status(owner, problem, topics, refused_rows(database), other_schemas(database), others, doubt, is_outdated(database), pruning_problem)
 
 
 def refused_rows(database: Database) -> list[RefusedRow]:

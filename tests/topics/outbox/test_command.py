@@ -35,7 +35,7 @@ def test_status_metrics_retry_and_discard(kafka, any_shop, tmp_path):
         kafka.wait_for(lambda: any_shop.count("error is not null") == 3, PATIENCE_S)
         shown = any_shop.command("status", status=1)
         assert "row 2 of topic texts: " in shown and "max.message.bytes" in shown and "\x1b" not in shown + (tmp_path / "log").read_text()
-        zeros = dict.fromkeys(("waiting_rows", "oldest_row_age_seconds", "unserved_rows", "relay_problem"), 0)
+        zeros = dict.fromkeys(("waiting_rows", "oldest_row_age_seconds", "unserved_rows", "relay_problem", "pruning_problem"), 0)
         assert metrics(port) == {"database_up": 1, "relay_up": 1, "set_aside_rows": 3, **zeros}
         assert "nothing was changed" in any_shop.command("discard", "--row", "2", "--row", "99", status=1)
         assert "Rows that wait again: 2" in any_shop.command("retry")

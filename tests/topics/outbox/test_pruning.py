@@ -1,5 +1,6 @@
 """The table of handled ids stays small, and forgets nothing that can still come again. A deliberate replay has a command."""
 
+import json
 import signal
 from datetime import timedelta
 
@@ -11,7 +12,7 @@ from chronik._topics.outbox import handled
 from chronik._topics.outbox.database import open_database
 from chronik._topics.outbox.home import Home, record_home
 from chronik.testing import Cluster
-from tests.topics.outbox.support import outbox
+from tests.topics.outbox.support import outbox, relaying
 from tests.topics.support import CHRONIK, PATIENCE_S, client_of, started, wait_for_text
 from tests.topics.test_ids import resend_letters
 
@@ -193,6 +194,37 @@ def test_the_relay_prunes_by_itself(kafka, any_shop, tmp_path):
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "outbox", any_shop.url):
         wait_for_text(kafka, tmp_path / "log", "deleted 1 handled ids")
     assert kept(any_shop) == []
+
+
+def reported_problem(shop):
+    return shop.execute("select max(problem) from chronik_outbox_relay")[0][0]
+
+
+def test_the_status_warns_until_the_ids_of_a_deleted_group_are_forgotten(kafka, any_shop, tmp_path):
+    note(any_shop, "a", group="audit")
+    with relaying(kafka, tmp_path, any_shop.url):
+        kafka.wait_for(lambda: reported_problem(any_shop), PATIENCE_S)
+        shown = any_shop.command("status", status=1)
+        assert "cannot prune" in shown and "`chronik outbox forget --group audit --topic orders --all`" in shown
+        any_shop.command("forget", "--group", "audit", "--topic", "orders", "--all")
+        kafka.wait_for(lambda: not reported_problem(any_shop), PATIENCE_S)
+        assert any_shop.command("status").startswith("OK")
+    assert (tmp_path / "log").read_text().count("group audit in topic orders stay") == 1
+
+
+def test_the_status_warns_until_the_relay_has_its_rights_on_the_table(kafka, shop, tmp_path):
+    declare_billing(shop)
+    orders.send("old")
+    kafka.run()
+    age(shop, 31)
+    shop.execute("create user pruner; grant all on chronik_outbox, chronik_outbox_plan, chronik_outbox_relay to pruner")
+    with relaying(kafka, tmp_path, shop.url.replace("postgres@", "pruner@")):
+        kafka.wait_for(lambda: reported_problem(shop), PATIENCE_S)
+        found = json.loads(shop.command("status", "--json", status=1))
+        assert found["problem"] is None and "permission denied" in found["pruning_problem"]
+        shop.execute("grant select, update, delete on chronik_outbox_handled to pruner")
+        kafka.wait_for(lambda: not reported_problem(shop), PATIENCE_S)
+    assert kept(shop) == []
 
 
 def test_a_relay_works_without_the_table(kafka, any_shop, tmp_path):
