@@ -26,6 +26,7 @@ class OtherOutbox:
     waiting: int | None
     oldest_seconds: float = 0.0
     has_relay: bool = False
+    set_aside: int = 0
 
     @property
     def is_unserved(self) -> bool:
@@ -47,6 +48,6 @@ def other_outboxes(database: Database) -> Iterator[OtherOutbox]:
 
 def _read(database: Database, schema: str) -> OtherOutbox:
     has_relay = f"exists (select from {schema}.chronik_outbox_relay where {has_relay_sql(POSTGRESQL)})"
-    age_s = f"coalesce({POSTGRESQL.now_s} - min({POSTGRESQL.created_s}), 0)"
-    (found,) = database.execute(f"select count(*), {age_s}, {has_relay} from {schema}.chronik_outbox where error is null")
+    age_s = f"coalesce({POSTGRESQL.now_s} - min({POSTGRESQL.created_s}) filter (where error is null), 0)"
+    (found,) = database.execute(f"select count(*) filter (where error is null), {age_s}, {has_relay}, count(error) from {schema}.chronik_outbox")
     return OtherOutbox(schema, *found)

@@ -140,6 +140,20 @@ def test_the_status_sees_the_rows_of_a_tenant_without_a_relay(kafka, postgres, t
     assert values(numbers) == list(range(10))
 
 
+def test_the_status_sees_the_rows_that_a_tenant_has_set_aside(kafka, postgres, tmp_path):
+    url = postgres.create_database()
+    sql(url, "create schema acme")
+    tenant = Shop(in_schema(url, "acme"))
+    shared = Shop(url)
+    tenant.execute("insert into chronik_outbox (topic, error) values ('numbers', 'refused')")
+    with relaying(kafka, tmp_path, url):
+        wait_for_text(kafka, tmp_path / "log", "relaying to")
+        assert "1 rows are set aside in schema acme" in shared.command("status", status=1)
+        assert shared.command("status", "--own-schema").startswith("OK")
+        tenant.command("discard", "--all")
+        assert shared.command("status").startswith("OK")
+
+
 @pytest.mark.parametrize("setting", ["", "ignore_startup_parameters=options"])
 def test_a_schema_behind_pgbouncer(kafka, postgres, setting):
     url = postgres.create_database()
