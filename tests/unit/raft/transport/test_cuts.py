@@ -1,5 +1,6 @@
 """A data stream that is cut again and again is logged."""
 
+import logging
 from types import SimpleNamespace
 
 import pytest
@@ -17,5 +18,5 @@ def test_only_cuts_of_the_data_lane_alone_are_counted(caplog, lanes, logged):
             session = SimpleNamespace(peer=2, lane=lane, outgoing=True, incarnation=1)
             registry.opened(session)
             registry.lost(session, "reset", refused=False)
-    warnings = [record.getMessage().partition(",")[0] for record in caplog.records if record.levelname == "WARNING"]
+    warnings = [record.getMessage().partition(",")[0] for record in caplog.records if record.levelno == logging.WARNING]
     assert warnings == [f"the data stream to node 2 was cut {count} times" for count in logged]
