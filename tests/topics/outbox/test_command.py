@@ -55,7 +55,7 @@ def test_status_metrics_retry_and_discard(kafka, any_shop, tmp_path):
 @pytest.mark.chronik(users={"admin": "secret", "relay": "secret"}, acls=True)
 def test_a_topic_without_the_right_waits_and_stops_no_other(kafka, postgres, shop, tmp_path):
     shop.execute("create user relay; create user writer; grant insert on chronik_outbox to writer")
-    shop.execute("grant select, insert, update, delete on chronik_outbox, chronik_outbox_plan, chronik_outbox_relay to relay")
+    shop.execute("grant select, insert, update, delete on chronik_outbox, chronik_outbox_plan, chronik_outbox_relay, chronik_outbox_handled to relay")
     kafka.allow("relay", "WRITE", "CREATE", topic="texts")
     with psycopg.connect(shop.url.replace("postgres@", "writer@")) as connection:
         chronik.Topic("secret", str).send_many(["hidden"] * 6000, using=connection)

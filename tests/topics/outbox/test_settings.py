@@ -13,7 +13,7 @@ import chronik
 from benchmarks.ports import free_ports
 from benchmarks.postgres import AS_NOBODY
 from chronik._topics.outbox.database import DatabaseError, open_database
-from chronik._topics.outbox.tables import POSTGRESQL, TABLES
+from chronik._topics.outbox.tables import HANDLED, POSTGRESQL, TABLES
 from tests.conditions import WAIT_S
 from tests.needs import lacking
 from tests.topics.outbox.support import Shop, outbox, relaying, sql
@@ -26,7 +26,7 @@ numbers = chronik.Topic("numbers", int)
 def as_relay(shop):
     """The URL of a new user with the rights of the guide."""
     user = f"relay_{shop.url.rpartition('/')[2]}"
-    shop.execute(f"create user {user}; grant select, insert, update, delete on {', '.join(TABLES)} to {user}")
+    shop.execute(f"create user {user}; grant select, insert, update, delete on {', '.join(TABLES)}, {HANDLED} to {user}")
     return shop.url.replace("postgres@", f"{user}@")
 
 
