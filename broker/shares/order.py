@@ -33,6 +33,8 @@ LOOK_COST = 100_000 // KEYS_PER_COST
 """The most work on new records before keys that wait get their turns. Ten times as much if newer records may replace theirs."""
 REPLACED_MAX = 20_000
 """So many replaced records gather before they are finished, because neighbours are finished in one step."""
+SCATTERED_RUNS = 4
+"""A response with so many runs has passed over keys that are held. Each run costs all replicas a step."""
 REPORT_EVERY_MS = 2_000
 
 
@@ -99,9 +101,10 @@ class KeyOrder:
         """Whether a fetch may find a record that was not ready at its last look."""
         return bool(self.lines.rounds or self._turns) or self._ledger.waiting.earliest_ms <= wall_ms
 
-    def is_urgent(self, taken: int) -> bool:
-        """Whether the acknowledgements of the records that were just locked limit the rate, because too few others can follow."""
-        return not self._ledger.ready_count and self.lines.offered(taken) < taken
+    def is_urgent(self, taken: int, runs: int) -> bool:
+        """Whether the records that were just locked should free their keys soon: too few others can follow, or held keys scatter them."""
+        is_scattered = self.rule.places == 1 and runs >= SCATTERED_RUNS
+        return is_scattered or (not self._ledger.ready_count and self.lines.offered(taken) < taken)
 
     def _has_room(self, node_bytes: int) -> bool:
         context = self._context

@@ -242,7 +242,7 @@ class Queue:
         if delivery.acquired:
             self._has_retried = ledger.runs[delivery.acquired[0].first].was_delivered
         if self._order is not None and delivery.acquired:
-            delivery.is_urgent = self._order.is_urgent(demand.taken)
+            delivery.is_urgent = self._order.is_urgent(demand.taken, len(delivery.acquired))
         if self._pace is not None and effort < RUNS_PER_TURN:
             self._maybe_ask_for_credit(self._pace, demand)
         if effort:

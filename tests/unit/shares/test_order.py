@@ -353,6 +353,16 @@ def test_records_are_urgent_when_no_other_can_follow():
     assert not is_urgent(bench.join()), "other clients get no field of Chronik's own"
 
 
+@pytest.mark.parametrize(("keys", "is_urgent"), [("abcdefgh", False), ("aabbccddefgh", True)])
+def test_records_are_urgent_when_held_keys_scatter_them(keys, is_urgent):
+    bench = Bench(ON)
+    bench.beat("w")
+    send(bench, keys)
+    worker = Worker(bench, "w")
+    assert len(get(worker, max_records=4)) == 4
+    assert worker.parts[0].is_urgent == is_urgent
+
+
 @pytest.mark.parametrize("phase_ms", range(0, 2000, 250))
 def test_records_that_compaction_has_removed_do_not_come_from_memory_out_of_turn(phase_ms):
     def count_stored():
