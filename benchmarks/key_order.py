@@ -1,4 +1,4 @@
-"""What the limits of a share group cost, and how well they hold: `python -m benchmarks.key_order`.
+"""Measures the cost and the accuracy of a share group's limits: `python -m benchmarks.key_order`.
 
 Three nodes, and Chronik's own share consumer, which accepts each job at once. The rows:
 
