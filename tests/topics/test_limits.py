@@ -101,7 +101,8 @@ def test_latest_runs_the_newest_value_and_leaves_the_other_topics_of_its_group_a
 def test_debounced_values_wait_for_the_end_of_their_window_and_run_once(kafka, monkeypatch):
     indexed = []
     edits.handler(group="search", latest=True)(indexed.append)
-    hour = datetime.fromtimestamp((time.time() // 3600 + 2) * 3600, UTC)
+    # It is 10 to 70 minutes away. So it does not come during the test, and no timestamp is an hour ahead, which a node refuses.
+    hour = datetime.fromtimestamp(((time.time() + 600) // 3600 + 1) * 3600, UTC)
     for value in range(3):
         with monkeypatch.context() as patch:
             patch.setattr("chronik._topics.topic.wall_time", lambda value=value: hour.timestamp() - 3600 + 1000 * value)
