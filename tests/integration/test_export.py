@@ -24,7 +24,7 @@ from tests.delta_reader import read_rows
 from tests.examples import some
 
 CTL = [sys.executable, "-P", str(Path(chronik.__file__).with_name("ctl.py"))]
-GUIDE = Path(__file__).parents[2] / "docs/guides/data-in-and-out.md"
+GUIDE = Path(__file__).parents[2] / "docs/guides/export.md"
 
 
 @pytest.fixture(autouse=True)
