@@ -17,6 +17,7 @@ from chronik._sql.arrays import Problems, convert, only_objects, own_type, unkno
 from chronik._sql.decoding import Group, Part, decode, maybe_json_lines, schemas_of, split_by_schema
 from chronik._sql.inference import Form
 from chronik._sql.json_values import are_rows, columns_of
+from chronik._sql.new_fields import NewFields
 from chronik._sql.records import Records, read_headers
 from chronik._sql.types import TIME_MS_MAX, TIMESTAMP_MS, for_sql, renamed_fields, sql_names
 from chronik._sql.writers import Writers
@@ -29,6 +30,8 @@ _TRAILING = {"_headers": HEADERS, "_tombstone": pa.bool_(), "_error": pa.string(
 OF_SCHEMA = {"_schema_id": pa.string(), "_schema_name": pa.string()}
 """Only topics whose values have schemas have these. They come last, so the other columns have the same places in all topics."""
 _RESERVED = (*POSITION, "_key", "_value", *_TRAILING, *OF_SCHEMA)
+VALUE_BYTES = pa.field("_value", pa.binary())
+"""Beside the columns of the fields, a copy can ask for the whole value as it is stored."""
 NO_TIMESTAMP = -1
 
 Arrays = dict[str, pa.Array]
@@ -68,15 +71,19 @@ class Columns:
         usual = {**POSITION, "_key": for_sql(key.type), **content, **_TRAILING}
         self._types = usual | OF_SCHEMA
         self.schema = pa.schema(self._types if value.has_schemas else usual)
+        self._types.setdefault(VALUE_BYTES.name, VALUE_BYTES.type)
         self.renamed: dict[tuple[str, ...], str] = {(name,): field.name for name, field in self._fields.items() if name != field.name}
         kinds = {name: field.type for name, field in self._fields.items()} or {"_value": value.type}
         for name, kind in {"_key": key.type, **kinds}.items():
             self.renamed.update(renamed_fields((name,), kind))
 
-    def convert(self, records: Records, names: Sequence[str]) -> Converted:
-        """`_error` and `_raw` need all other columns. Raises BatchError for damaged headers."""
+    def convert(self, records: Records, names: Sequence[str], new_fields: NewFields | None = None) -> Converted:
+        """`_error` and `_raw` need all other columns. Without them, `new_fields` looks for fields that have no column.
+
+        Raises BatchError for damaged headers.
+        """
         is_complete = "_error" in names or "_raw" in names
-        wanted = set(self._types if is_complete else names)
+        wanted = {*names, *self.schema.names} if is_complete else set(names)
         arrays: Arrays = {}
         problems: dict[str, Problems] = {"timestamp": {}, "key": {}, "value": {}}
         if "_timestamp" in wanted:
@@ -84,10 +91,12 @@ class Columns:
         if "_key" in wanted:
             arrays["_key"] = self._whole(records, "key", self._key, problems["key"])
         if "_value" in wanted:
-            arrays["_value"] = self._whole(records, "value", self._value, problems["value"])
+            form = Form(VALUE_BYTES.type, is_decoded=False) if self._fields else self._value
+            arrays["_value"] = self._whole(records, "value", form, problems["value"])
         fields = {name: field for name, field in self._fields.items() if name in wanted}
         if fields:
-            arrays |= self._of_fields(records, fields, is_complete, problems["value"])
+            lacks_nothing = is_complete or "_value" in wanted
+            arrays |= self._of_fields(records, fields, is_complete, problems["value"], None if lacks_nothing else new_fields)
         if OF_SCHEMA.keys() & names:
             arrays |= {name: pa.array(texts, pa.string()) for name, texts in zip(OF_SCHEMA, schemas_of(self._writers, records), strict=True)}
         errors = _errors(problems)
@@ -107,12 +116,13 @@ class Columns:
         parts = [_converted(group.values, group, group.writer.type, form.type, "", problems) for group in groups]
         return _in_order(parts, _order(groups, len(records)), form.type)
 
-    def _of_fields(self, records: Records, fields: Mapping[str, pa.Field], is_complete: bool, problems: Problems) -> Arrays:
+    def _of_fields(self, records: Records, fields: Mapping[str, pa.Field], is_complete: bool, problems: Problems, new: NewFields | None) -> Arrays:
+        sources = {field.name for field in fields.values()}
+        lines = None if new is None else new.check(records, sources)
         flat = flat_avro.maybe_read(records, self._writers, {field.name: field.type for field in fields.values()}, is_complete)
         if flat is not None:
             return {name: flat[field.name] for name, field in fields.items()}
-        sources = {field.name for field in fields.values()}
-        groups = self._groups(records, "value", None if is_complete else sources, problems)
+        groups = [lines] if lines else self._groups(records, "value", None if is_complete else sources, problems)
         parts: dict[str, list[pa.Array]] = {name: [] for name in fields}
         for group in groups:
             values = self._by_field(group, sources, is_complete, problems)

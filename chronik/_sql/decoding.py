@@ -70,16 +70,17 @@ def _ids_in_headers(records: Records, name: str) -> dict[int, bytes]:
     return found
 
 
-def maybe_json_lines(records: Records, wanted: Collection[str] | None) -> Group | None:
+def maybe_json_lines(records: Records, wanted: Collection[str] | None, known: frozenset[str] | None = None) -> Group | None:
     """The fast way for a chunk whose values are all JSON objects without a schema: they are decoded as the lines of one text.
 
     In valid JSON, "}", a line break and "{" can only lie between two values. So with as many values as records, each record is one of them.
+    `known`: as for `json_values.decoder`.
     """
     text = records.values_as_lines(b"{", b"}")
     if text is None or _ids_in_headers(records, HEADERS["value"]) or connect_json.may_have_payloads(text, wanted):
         return None
     try:
-        values = json_values.decoder(None if wanted is None else frozenset(wanted)).decode_lines(text)
+        values = json_values.decoder(None if wanted is None else frozenset(wanted), known).decode_lines(text)
     except DECODE_ERRORS:
         return None
     return Group(PLAIN_JSON, range(len(values)), values) if len(values) == len(records) else None

@@ -11,7 +11,7 @@ from base64 import b64encode
 from collections.abc import Collection, Sequence
 from decimal import Decimal
 from functools import lru_cache, reduce
-from operator import iadd
+from operator import attrgetter, iadd
 from typing import Any
 
 import msgspec
@@ -41,12 +41,17 @@ class Row(msgspec.Struct, gc=False):
 
 
 @lru_cache(64)
-def decoder(fields: frozenset[str] | None = None) -> msgspec.json.Decoder[Any]:
-    """With `fields`, it accepts only objects, and returns a `Row`. A name that needs escapes cannot be in one; then it decodes everything."""
+def decoder(fields: frozenset[str] | None = None, known: frozenset[str] | None = None) -> msgspec.json.Decoder[Any]:
+    """With `fields`, it accepts only objects, and returns a `Row`. A name that needs escapes cannot be in one; then it decodes everything.
+
+    With `known`, it fails at an object with any other name.
+    """
     if fields is None or any(map(_ESCAPED.search, fields)):
         return msgspec.json.Decoder(float_hook=Literal)
     names = {f"field_{index}": name for index, name in enumerate(sorted(fields))}
-    row = msgspec.defstruct("Fields", [(one, Any, None) for one in names], bases=(Row,), rename=names)
+    skipped = {f"skipped_{index}": name for index, name in enumerate(known or ()) if name not in fields and not _ESCAPED.search(name)}
+    members = [*((one, Any, None) for one in names), *((one, msgspec.Raw, None) for one in skipped)]
+    row = msgspec.defstruct("Fields", members, bases=(Row,), rename=names | skipped, forbid_unknown_fields=known is not None)
     return msgspec.json.Decoder(row, float_hook=Literal)
 
 
@@ -57,6 +62,8 @@ def are_rows(values: Sequence[Any]) -> bool:
 
 def columns_of(rows: Sequence[Row], fields: Collection[str]) -> dict[str, list[Any]]:
     """`fields`: those of the decoder."""
+    if len(rows[0].__struct_fields__) > len(fields):
+        return {name: list(map(attrgetter(f"field_{index}"), rows)) for index, name in enumerate(sorted(fields))}
     cells: list[Any] = reduce(iadd, map(msgspec.structs.astuple, rows), [])  # a third of the time of one pass for each field
     return {name: cells[index :: len(fields)] for index, name in enumerate(sorted(fields))}
 

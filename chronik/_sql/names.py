@@ -64,7 +64,7 @@ def table_names(statement: bytes, with_paths: bool = False) -> list[Name]:
     previous = b"("
     expects_table = False
     name_end = 0
-    for start, word in _tokens(statement):
+    for start, word in tokens(statement):
         if start < name_end:
             continue
         level = levels[-1]
@@ -103,7 +103,7 @@ def mentions(statement: bytes) -> list[Mention]:
     found = []
     openers = [b""]
     previous = b""
-    for start, word in _tokens(statement):
+    for start, word in tokens(statement):
         name = _IDENTIFIER.match(statement, start)
         if word == b"(":
             openers.append(previous)
@@ -127,7 +127,7 @@ def _with_plain_spaces(statement: bytes) -> bytes:
     return _WIDE_SPACE.sub(lambda space: " " * len(space[0].encode()), statement.decode()).encode()
 
 
-def _tokens(statement: bytes) -> Iterator[tuple[int, bytes]]:
+def tokens(statement: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the position and the first word or character of each token, in lower case.
 
     DuckDB gets ASCII, so it does not matter whether it counts bytes or characters.
@@ -158,7 +158,7 @@ def split_statements(text: str) -> list[str]:
     data = text.encode()
     found = []
     begin = None
-    for start, word in _tokens(data):
+    for start, word in tokens(data):
         if word != b";":
             begin = start if begin is None else begin
         elif begin is not None:
@@ -169,5 +169,5 @@ def split_statements(text: str) -> list[str]:
 
 def is_complete(text: str) -> bool:
     """Whether the last token is a semicolon."""
-    words = [word for _, word in _tokens(text.encode())]
+    words = [word for _, word in tokens(text.encode())]
     return words[-1:] == [b";"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from dataclasses import replace
 from difflib import get_close_matches
 from typing import Any
@@ -15,10 +16,11 @@ import pyarrow.dataset as ds
 from pyarrow.fs import LocalFileSystem
 
 from chronik._sql import fixing, reading
-from chronik._sql.columns import OF_SCHEMA, POSITION, Columns, content_of
+from chronik._sql.columns import OF_SCHEMA, POSITION, VALUE_BYTES, Columns, content_of
 from chronik._sql.errors import SqlError
 from chronik._sql.inference import Inference
 from chronik._sql.link import Link
+from chronik._sql.new_fields import NewFields
 from chronik._sql.pruning import Filter
 from chronik._sql.records import BatchError, Records
 from chronik._sql.report import Misfits, Report
@@ -75,6 +77,14 @@ class Table:
         self._columns = Columns(writers, *forms)
         self.schema = self._columns.schema
         self.renamed = self._columns.renamed
+        may_lack_fields = fixed is None and not self.is_all_sampled and pa.types.is_struct(forms[1].type)
+        self._new_fields = NewFields(writers, name, forms[1].type.names, report.note) if may_lack_fields else None
+
+    def with_value_bytes(self) -> Table:
+        """The same records of a topic with fields, with `_value` as a further column."""
+        table = copy(self)
+        table.schema = self.schema.append(VALUE_BYTES)
+        return table
 
     @property
     def topic(self) -> Topic:
@@ -111,7 +121,7 @@ class Table:
             records = records if matching is None else matching
             if not records:
                 continue
-            batch, errors = self._columns.convert(records, needed)
+            batch, errors = self._columns.convert(records, needed, self._new_fields)
             if inspect is not None:
                 inspect(batch)
             if errors:
