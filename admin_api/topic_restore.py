@@ -25,6 +25,9 @@ class RestoreTopic(Request):
     replace: bool = Field(False, description="Rename a topic that has this name now. It can then only be read.")
     keep_as: str | None = Field(None, min_length=1, max_length=249, description="Its new name. Missing: the name with -replaced.")
     dry_run: bool = Field(False, description="Respond with 200 and the changes instead of a task, and change nothing.")
+    keep_later: bool = Field(False, description="With replace: the records that came after the backup follow the restored ones.")
+    skip_from_ms: int | None = Field(None, ge=0, le=LONG_MAX, description="Leave out the later records from this time on. The default of at_ms.")
+    skip_until_ms: int | None = Field(None, ge=0, le=LONG_MAX, description="Keep them again from this time on. Missing, or in the future: now.")
 
 
 class RestoreAcls(Request):
@@ -43,7 +46,10 @@ class ReadSchemas(Request):
 
 
 class StartedRestore(BaseModel):
-    """`task`: its id in /admin/tasks. `offsets`: of all partitions together. `kept_as`: the new name of the replaced topic."""
+    """`task`: its id in /admin/tasks. `offsets`: of all partitions together. `kept_as`: the new name of the replaced topic.
+
+    `skip_until_ms`: the end of the skipped span, if there is one.
+    """
 
     task: str
     topic: str
@@ -54,6 +60,7 @@ class StartedRestore(BaseModel):
     offsets: int
     remarks: list[str]
     kept_as: str | None
+    skip_until_ms: int | None = None
 
 
 def topic_restore_routes(operations: ClusterOperations) -> APIRouter:

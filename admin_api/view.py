@@ -103,6 +103,9 @@ class TopicRestore(Protocol):
         replace: bool,
         keep_as: str | None,
         dry_run: bool,
+        keep_later: bool,
+        skip_from_ms: int | None,
+        skip_until_ms: int | None,
     ) -> Json: ...
 
 

@@ -322,6 +322,8 @@ class ImageBuilder:
         if restoration is not None and restoration.topic_id in self._state["topics_by_id"]:
             topic = self._state["topics_by_id"][restoration.topic_id]
             self._put_topic(replace(topic, restoring=restoring, awaited=restoring and restoration.positions))
+        if restoration is not None and restoration.later is not None and restoration.replaced_id in self._state["topics_by_id"]:
+            self._put_topic(replace(self._state["topics_by_id"][restoration.replaced_id], being_copied=restoring))
 
     def _task_ended(self, record: r.TaskEnded) -> None:
         tasks: dict[int, TaskImage] = self._writable("tasks")

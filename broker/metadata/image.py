@@ -77,6 +77,7 @@ class TopicImage:
     restoring: bool = False  # a running task fills it from a backup
     awaited: bool = False  # it is `restoring`, and its groups will get their positions
     replaced: bool = False  # a restore has taken its name; it can only be read
+    being_copied: bool = False  # it is `replaced`, and the running restore keeps its later records
     former_names: Mapping[str, int] = field(default_factory=dict)  # with the wall-clock time until which it had each
 
     @property

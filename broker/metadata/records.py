@@ -219,12 +219,33 @@ class PartitionMove(msgspec.Struct, frozen=True, array_like=True):
     replicas: tuple[int, ...]
 
 
+class Seam(msgspec.Struct, frozen=True, array_like=True):
+    """Where a partition of the replaced topic follows that of the backup, which ends at `cut_offset`. Its records from `start_offset` on are kept.
+
+    `aligned`: both have the same record at each offset. Below `returned_end`, the backup brings records back that the replaced topic lacks.
+    """
+
+    cut_offset: int
+    start_offset: int
+    aligned: bool
+    returned_end: int
+
+
+class Later(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The records of the topic `topic_id` that a restore keeps, with a seam for each partition. Those of a span of wall time are left out."""
+
+    topic_id: bytes
+    seams: tuple[Seam, ...]
+    skip_from_ms: int = 0
+    skip_until_ms: int = 0
+
+
 class Restoration(msgspec.Struct, frozen=True, omit_defaults=True):
     """The topic `topic_id` is filled with the topic `source_id` of the backup with `number` and `time_ms`.
 
     `offsets`: how many its partitions have together. `remarks`: what the operator must know about the result.
     `positions`: the groups get their saved positions before the topic opens. `whole`: that has begun, so the topic opens however the task ends.
-    `replaced_id`: the topic that had the name before, and gets it back if the restore is given up.
+    `replaced_id`: the topic that had the name before, and gets it back if the restore is given up. `later`: what is kept of it.
     """
 
     topic_id: bytes
@@ -236,6 +257,7 @@ class Restoration(msgspec.Struct, frozen=True, omit_defaults=True):
     positions: bool = False
     whole: bool = False
     replaced_id: bytes = b""
+    later: Later | None = None
 
 
 class TaskStarted(RecordBase, frozen=True, omit_defaults=True):

@@ -45,7 +45,7 @@ def without_restoring(image: MetadataImage) -> MetadataImage:
     undecided = (one for one in restores.values() if not one.whole and one.topic_id in image.topics_by_id)
     names = {one.replaced_id: image.topics_by_id[one.topic_id].name for one in undecided}
     whole = [
-        replace(topic, name=names[topic.topic_id], replaced=False) if topic.topic_id in names else topic
+        replace(topic, name=names[topic.topic_id], replaced=False, being_copied=False) if topic.topic_id in names else topic
         for topic in image.topics.values()
         if not topic.restoring
     ]

@@ -259,9 +259,9 @@ class Appender:
     def append_marker(self, marker: Marker, done: Callable[[AppendResult], None]) -> None:
         """Append a marker that ends a transaction. An existing marker is not appended again; the request waits until it is committed."""
         if self.config.is_copy and self.copy_state.phase != PROMOTED and self.leading and self.group.lease_valid():
-            done(AppendResult(ErrorCode.NONE))  # the transaction's records were refused, and a marker would take an offset of the source
+            done(AppendResult(ErrorCode.NONE))  # the source has the transaction or none has, and a marker would take an offset of the source
             return
-        records = memoryview(marker_batch(marker, self._context.wall_time_ms()))
+        records = memoryview(marker_batch(marker, marker.decided_ms if marker.decided_ms >= 0 else self._context.wall_time_ms()))
         refusal = self._refusal(len(records), -1, marker=True)
         if refusal is not None:
             done(refusal)

@@ -24,6 +24,9 @@ class CopyState(msgspec.Struct, frozen=True, array_like=True):
 
     `closings` counts how often a revert has closed or opened the partition, so it is odd while writes are refused. `warned_ms` is the wall time
     of the warning. Below `sealed_offset`, the log had the source's records and no open transaction when the promotion began.
+
+    From 0.6.0 on, a restore sets two more. `ancestors`: (topic id, offset) of the topics that had the same records below that offset, the oldest
+    first. `shift`: what is added to the offsets of the replaced topic's later records; -1 until their copy begins.
     """
 
     phase: int = COPYING
@@ -40,6 +43,13 @@ class CopyState(msgspec.Struct, frozen=True, array_like=True):
     closings: int = 0
     warned_ms: int = 0
     sealed_offset: int = 0
+    ancestors: tuple[tuple[bytes, int], ...] = ()
+    shift: int = -1
+
+    @property
+    def keeps_producers(self) -> bool:
+        """Whether the log continues that of a replaced topic, whose producers and transactions go on here."""
+        return self.shift >= 0
 
     @property
     def closed(self) -> bool:

@@ -20,7 +20,7 @@ from broker.partition.config import MAX_ENTRY_BYTES
 from broker.partition.context import PartitionContext
 from broker.partition.copy_state import COPYING, PROMOTED, SEALED, CopyState
 from broker.partition.producers import ProducerTable
-from broker.partition.state import encode_command
+from broker.partition.state import ExpireProducers, encode_command
 from chronik._base.errors import check
 from chronik._kafka.records.batch import prepared_batches, stamp
 from chronik._kafka.records.control import Marker, marker_batch
@@ -43,7 +43,10 @@ class _Piece(NamedTuple):
 
 
 class CopyWriter:
-    """Valid for one term of a leader. `state` and `end_offset` include what is not committed yet."""
+    """Valid for one term of a leader. `state` and `end_offset` include what is not committed yet.
+
+    `holds_markers`: markers are refused until the promotion, because their transactions may be open in the copy.
+    """
 
     def __init__(self, appender: Appender, commands: CommandQueue, producers: ProducerTable, context: PartitionContext) -> None:
         self._appender = appender
@@ -58,6 +61,7 @@ class CopyWriter:
         self.end_offset = self._proposed_end
         self.pending_bytes = 0
         self.closed = False
+        self.holds_markers = self.state.keeps_producers and self.state.phase == SEALED
 
     @property
     def copying(self) -> bool:
@@ -99,14 +103,24 @@ class CopyWriter:
         if self.closed:
             return
         if self.state.phase == COPYING:
-            self._set(CopyState(SEALED, sealed_offset=stable_offset))
+            self.seal(stable_offset)
         elif self.state.phase == self._appender.copy_state.phase == SEALED:
             for producer_id in self._producers.transactions.open:
-                self._end_transaction(producer_id, producer_id in committed)
-            self._set(CopyState(PROMOTED, sealed_offset=self.state.sealed_offset))
-            self._appender.appended_ms = self._context.wall_time_ms()
+                self.end_transaction(producer_id, producer_id in committed)
+            self.open_to_clients()
 
-    def _end_transaction(self, producer_id: int, commit: bool) -> None:
+    def seal(self, stable_offset: int) -> None:
+        self._set(CopyState(SEALED, sealed_offset=stable_offset, ancestors=self.state.ancestors, shift=self.state.shift))
+
+    def open_to_clients(self) -> None:
+        self._set(replace(self.state, phase=PROMOTED))
+        self._appender.appended_ms = self._context.wall_time_ms()
+
+    def forget_producers(self, producer_ids: tuple[int, ...]) -> None:
+        self._push(_Piece(EntryKind.COMMAND, encode_command(ExpireProducers(producer_ids))))
+
+    def end_transaction(self, producer_id: int, commit: bool) -> None:
+        """It must be open in the applied state."""
         marker = Marker(producer_id, self._producers.applied[producer_id].epoch, 0, commit)
         records = memoryview(marker_batch(marker, self._context.wall_time_ms()))
         stamp(records, list(prepared_batches(records)), self.end_offset, self._term)

@@ -353,6 +353,8 @@ class Partition:
         """The source's producers are forgotten at the promotion, because this cluster gives out the same ids. Also when the source has deleted
         records that we lack: their markers may have been among them."""
         before, self._appender.copy_state = self._appender.copy_state, state
+        if state.keeps_producers:
+            return
         if state.phase == PROMOTED != before.phase or state.start_offset > self._marks.high_watermark:
             self._producers.restore({}, TransactionIndex((), self._producers.transactions.aborted))
 
@@ -559,6 +561,10 @@ class Partition:
 
     def append_marker(self, marker: Marker, done: Callable[[AppendResult], None]) -> None:
         """Append the marker that ends a transaction. `done` as for `append_prepared`."""
+        writer = self.copy_writer() if self.copy_state.keeps_producers else self._copy_writer
+        if writer is not None and writer.holds_markers and self.copy_state.phase != PROMOTED:
+            done(AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+            return
         self._appender.append_marker(marker, done)
 
     def append_prepared(self, batches: Sequence[bytearray], done: Callable[[AppendResult], None]) -> None:

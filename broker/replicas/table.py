@@ -60,7 +60,7 @@ LEASE_CHECK_MS = 10
 
 def _configured_by(topic: TopicImage) -> tuple[object, ...]:
     """All that the `TopicConfig` of a topic's partitions depends on."""
-    return topic.configs, topic.origin, topic.restoring, topic.replaced
+    return topic.configs, topic.origin, topic.restoring, topic.replaced, topic.being_copied
 
 
 class Replicas:
@@ -309,6 +309,8 @@ class Replicas:
             self._configs[key] = self.topic_config(topic.configs)
         if topic.restoring:
             return replace(self._configs[key], restoring=True)
+        if topic.being_copied:
+            return replace(self._configs[key], replaced=True, deletes=False, compacted=False)
         if topic.replaced:
             return replace(self._configs[key], replaced=True)
         if topic.origin is not None and topic.origin.closed:

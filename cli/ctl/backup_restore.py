@@ -18,6 +18,7 @@ from cli.ctl.times import local_now, parse_time
 
 PATH = "/admin/backups/restore"
 PARTITIONS = {"partition": "PARTITION", "now": "OFFSETS NOW", "restored": "RESTORED"}
+WITH_LATER = {**PARTITIONS, "kept": "LATER"}
 SETTINGS = {"name": "SETTING", "now": "NOW", "restored": "RESTORED"}
 POSITIONS = {"group": "GROUP", "partition": "PARTITION", "now": "POSITION NOW", "restored": "RESTORED", "note": "NOTE"}
 
@@ -35,6 +36,14 @@ AsFlag = Annotated[str | None, typer.Option("--as", help="Name of the restored t
 StaleFlag = Annotated[bool, typer.Option("--allow-stale", help="Accept partitions that had no leader when the backup was made.")]
 ReplaceFlag = Annotated[bool, typer.Option("--replace", help="Take the place of the present topic, which is kept under another name.")]
 KeepFlag = Annotated[str | None, typer.Option("--keep-as", help="That name. Default: TOPIC-replaced.", metavar="NAME", show_default=False)]
+LaterFlag = Annotated[bool, typer.Option("--keep-later", help="With --replace: also keep the records that came after the backup.")]
+SkipFromFlag = Annotated[
+    str | None,
+    typer.Option("--skip-from", help="Leave out the later records from this time on. It is the default of --at.", metavar="TIME", show_default=False),
+]
+SkipUntilFlag = Annotated[
+    str | None, typer.Option("--skip-until", help="Keep them again from this time on. Default: now.", metavar="TIME", show_default=False)
+]
 GroupFlag = Annotated[str | None, typer.Option("--group", help="Restore the positions of this group or queue.", metavar="NAME", show_default=False)]
 AclsFlag = Annotated[bool, typer.Option("--acls", help="Restore the ACLs that are missing now.")]
 SubjectFlag = Annotated[str | None, typer.Option("--subject", help="Restore the schemas of this subject.", metavar="NAME", show_default=False)]
@@ -53,6 +62,9 @@ def restore(
     name: AsFlag = None,
     replace: ReplaceFlag = False,
     keep_as: KeepFlag = None,
+    keep_later: LaterFlag = False,
+    skip_from: SkipFromFlag = None,
+    skip_until: SkipUntilFlag = None,
     group: GroupFlag = None,
     acls: AclsFlag = False,
     subject: SubjectFlag = None,
@@ -68,14 +80,16 @@ def restore(
     """
     if [topic is not None, group is not None, acls, subject is not None].count(True) != 1:
         raise usage("name one thing to restore: a topic, --group NAME, --acls or --subject NAME")
-    at_ms = None if at is None else parse_time(at, local_now())
+    now = local_now()
+    at_ms, skip_from_ms, skip_until_ms = (None if text is None else parse_time(text, now) for text in (at, skip_from, skip_until))
+    options = {"replace": replace, "keep_as": keep_as, "keep_later": keep_later, "skip_from_ms": skip_from_ms, "skip_until_ms": skip_until_ms}
+    replacing = {key: value for key, value in options.items() if value is not None and value is not False}  # older nodes refuse them
     asking = Asking(session, dry_run, yes)
     if topic is not None:
         request = {"topic": topic, "name": name, "at_ms": at_ms, "bytes_per_second": throttle or 0, "allow_stale": allow_stale}
-        replacing = {key: value for key, value in (("replace", replace), ("keep_as", keep_as)) if value not in (None, False)}  # 0.4.0 refuses them
         return _restore_topic(asking, request | replacing, no_wait)
-    if replace or no_wait or (name, keep_as, throttle) != (None, None, None):
-        raise usage("--as, --replace, --keep-as, --throttle and --no-wait are for topics; leave them out")
+    if replacing or no_wait or (name, throttle) != (None, None):
+        raise usage("--as, --replace, --keep-as, --keep-later, --skip-from, --skip-until, --throttle and --no-wait are for topics; leave them out")
     if at_ms is None:
         raise usage("the newest backup may have the mistake already; add --at with a time before it, such as --at 30m")
     if group is not None:
@@ -96,6 +110,8 @@ def _restore_topic(asking: Asking, request: dict[str, Any], no_wait: bool) -> An
         asking.confirm(preview, f"Replace {planned['name']}?" if planned["kept_as"] else f"Restore {planned['name']}?")
         previewed_remarks = "; ".join(planned["remarks"])
         request = {**request, "at_ms": planned["backup_time_ms"]}
+        if "skip_until_ms" in planned:
+            request["skip_until_ms"] = planned["skip_until_ms"]  # what is written while the operator reads the preview is kept
     started = session.admin().post(PATH, request)
     task_id = started["task"]
     begun = f"task {task_id} restores {started['name']} from {source_of(started)}"
@@ -112,8 +128,15 @@ def _restore_topic(asking: Asking, request: dict[str, Any], no_wait: bool) -> An
 def _preview(planned: Any) -> list[str]:
     changes = planned["changes"]
     partitions = [{**one, "now": _span(one["now"]), "restored": _span(one["restored"])} for one in changes["partitions"]]
+    keeps_later = any("kept" in one for one in partitions)
+    if keeps_later:
+        partitions = [{**one, "kept": _span(one["kept"])} for one in partitions]
     lines = [f"{planned['name']} comes from {source_of(planned)}", *(f"- {remark}" for remark in planned["remarks"])]
-    for rows, columns in ((partitions, PARTITIONS), (changes["settings"], SETTINGS), (changes["positions"], POSITIONS)):
+    for rows, columns in (
+        (partitions, WITH_LATER if keeps_later else PARTITIONS),
+        (changes["settings"], SETTINGS),
+        (changes["positions"], POSITIONS),
+    ):
         lines += ["", *table(rows, columns)] if rows else []
     return lines
 

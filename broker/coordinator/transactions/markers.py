@@ -81,7 +81,7 @@ class MarkerJob:
     def item(self, group: GroupId, leader_epoch: int) -> MarkerItem:
         decided = self.transaction
         commit = decided.state is TransactionState.PREPARE_COMMIT
-        return MarkerItem(group, leader_epoch, decided.producer_id, decided.epoch, self.coordinator_epoch, commit)
+        return MarkerItem(group, leader_epoch, decided.producer_id, decided.epoch, self.coordinator_epoch, commit, decided.updated_ms)
 
 
 _Delivery = tuple[MarkerJob, TopicPartition]
@@ -134,7 +134,10 @@ class MarkerSender:
             self._route((job, partition))
 
     def _targets(self, delivery: _Delivery) -> list[_Target]:
-        """The groups of this name that still lack the marker, that of the existing topic first."""
+        """The groups of this name that still lack the marker, that of the existing topic before those of deleted ones.
+
+        Replaced topics come first: a restore may still have to copy the marker from there.
+        """
         job, (topic, partition) = delivery
         image = self._parts.image()
         present = image.partition(topic, partition)
@@ -147,7 +150,7 @@ class MarkerSender:
             until_ms = renamed.former_names.get(topic)
             was_open = until_ms is not None and job.transaction.started_ms <= until_ms + CLOCK_SKEW_MS
             if was_open and renamed.name != topic and 0 <= partition < len(renamed.partitions):
-                found.append(_Target(renamed.partitions[partition].group_id))
+                found.insert(0, _Target(renamed.partitions[partition].group_id))
         return [one for one in found if one.group not in job.served and (one.required or self._parts.leaders.leader_of(one.group)[0] >= 0)]
 
     def _renamed_topics(self, image: MetadataImage) -> list[TopicImage]:
@@ -350,7 +353,7 @@ class MarkerReceiver:
             if partition is None or partition.leader_epoch != item.leader_epoch:
                 settled(place, AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER))
                 continue
-            marker = Marker(item.producer_id, item.producer_epoch, item.coordinator_epoch, item.commit)
+            marker = Marker(item.producer_id, item.producer_epoch, item.coordinator_epoch, item.commit, item.decided_ms)
             partition.append_marker(marker, partial(settled, place))
         settled(-1, AppendResult(ErrorCode.NONE))
         if waiting > 0:

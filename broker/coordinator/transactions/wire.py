@@ -22,7 +22,7 @@ directly."""
 
 
 class MarkerItem(msgspec.Struct, frozen=True, array_like=True):
-    """`leader_epoch`: the term that the request is meant for. It is refused in any other term."""
+    """`leader_epoch`: the term that the request is meant for. It is refused in any other term. Nodes before 0.6.0 ignore `decided_ms`."""
 
     group: bytes
     leader_epoch: int
@@ -30,6 +30,7 @@ class MarkerItem(msgspec.Struct, frozen=True, array_like=True):
     producer_epoch: int
     coordinator_epoch: int
     commit: bool
+    decided_ms: int = -1
 
 
 class MarkerRequest(msgspec.Struct, frozen=True, array_like=True):

@@ -8,7 +8,8 @@ import msgspec
 
 from broker.metadata import records as r
 from broker.metadata.builder import task_record
-from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, check_finalized
+from broker.metadata.image import TopicImage
+from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, check_finalized
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.renaming import check_replaceable, copy_acls, rename
@@ -19,6 +20,7 @@ from chronik._kafka.errors import ErrorCode, KafkaError
 
 FEATURE = "The restore of a topic"
 REPLACING = "A restore that replaces a topic"
+KEEPING = "A restore that keeps later records"
 
 
 class StartRestore(OperationBase, frozen=True, omit_defaults=True):
@@ -53,6 +55,9 @@ class StartRestore(OperationBase, frozen=True, omit_defaults=True):
 
     def _make_way(self, draft: Draft) -> r.Restoration:
         present = draft.image.topics.get(self.topic.name)
+        if self.restoration.later is not None:
+            check_finalized(draft.image, RELEASE_0_6, KEEPING)
+            _check_unchanged(present, self.restoration.later)
         if present is None or not self.keep_as:
             return self.restoration
         check_finalized(draft.image, RELEASE_0_5, REPLACING)
@@ -60,6 +65,11 @@ class StartRestore(OperationBase, frozen=True, omit_defaults=True):
         rename(draft, present, self.keep_as, replaced=True)
         copy_acls(draft, present.name, self.keep_as)
         return msgspec.structs.replace(self.restoration, replaced_id=present.topic_id)
+
+
+def _check_unchanged(present: TopicImage | None, later: r.Later) -> None:
+    if present is None or present.topic_id != later.topic_id or len(present.partitions) != len(later.seams):
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "The topic was deleted, replaced or given more partitions just now; try again.")
 
 
 class MarkRestoreWhole(OperationBase, frozen=True, omit_defaults=True):

@@ -174,6 +174,9 @@ class DeleteTopics(OperationBase, frozen=True, omit_defaults=True):
             topic = key.find(draft.image)
         except KafkaError as error:
             return ItemResult.of(error, key.name, key.topic_id)
+        if topic.being_copied:
+            text = f"A restore is copying the records of {topic.name}. Wait for its task, or cancel it."
+            return ItemResult.of(KafkaError(ErrorCode.POLICY_VIOLATION, text), topic.name, topic.topic_id)
         retire_epochs(draft, topic)
         if not trash(draft, topic):
             delete_data(draft, topic)

@@ -11,25 +11,27 @@ from broker.backup.archive import Archive, Damaged, moment
 from broker.backup.restore.cluster.adapting import saved_settings
 from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with, topic_in
 from broker.backup.restore.topic.exposure import is_exposed
-from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic
+from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, read_queues
 from broker.backup.restore.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, is_finalized, not_finalized_text
+from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, is_finalized, not_finalized_text
 from broker.metadata.operations.renaming import check_replaceable
-from broker.metadata.operations.restores import FEATURE, REPLACING, StartRestore
+from broker.metadata.operations.restores import FEATURE, KEEPING, REPLACING, StartRestore
 from broker.metadata.operations.topics import NewTopic
 from broker.metadata.records import Restoration
 from broker.metadata.restores import running_restores
 from broker.metadata.tasks import DONE
 from broker.metadata.topic_names import check_topic_name
 from broker.node.administration.backup_reading import accept_gaps, read_backup
+from broker.node.administration.keeping_later import Keeping, plan, preview_keeping, remarks_on, skipped_span
 from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
 from broker.node.administration.replacing import name_for_replaced, preview
 from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.refused import Refused
+from broker.partition.config import TopicConfig
 from broker.remote.bucket import Readable
 from broker.settings.broker import OPEN_WITHOUT_ACLS
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -78,32 +80,44 @@ class RestoreRequests:
         replace: bool = False,
         keep_as: str | None = None,
         dry_run: bool = False,
+        keep_later: bool = False,
+        skip_from_ms: int | None = None,
+        skip_until_ms: int | None = None,
     ) -> Json:
         """Restore `topic` under `name`, or else under its own. Returns when the task exists, or for a `dry_run` with the `changes` instead.
 
-        `replace`: a topic that has the name is renamed, to `keep_as` if that is given.
+        `replace`: a topic that has the name is renamed, to `keep_as` if that is given. `keep_later`: its records after the backup follow the
+        restored ones, except those from `skip_from_ms` to before `skip_until_ms`.
         """
         name = topic if name is None else name
         if replace and name != topic:
             raise Refused("invalid_request", "a topic can only replace one of its own name", "leave out --as; --keep-as names the replaced topic")
         if keep_as is not None and not replace:
             raise Refused("invalid_request", "--keep-as names the topic that is replaced", "add --replace, or leave it out")
+        if keep_later and not replace:
+            raise Refused("invalid_request", "--keep-later keeps records of the topic that is replaced", "add --replace, or leave it out")
+        span = skipped_span(keep_later, skip_from_ms, skip_until_ms, self._base.wall_time_ms())
+        at_ms = skip_from_ms if at_ms is None else at_ms
         keep_as = (keep_as or name_for_replaced(name, self._base.image())) if replace else ""
-        self._check_possible(topic, name, keep_as)
+        self._check_possible(topic, name, keep_as, keep_later)
         found = await self._find(topic, at_ms)
         manifest, image = found
         saved = SavedTopic.of(manifest, image, image.topics[topic])
         groups, gaps = await self._groups(found, saved.topic, name)
         definition = self._define(found, saved, name)
+        keeping, keeping_remarks = await self._keeping(found, saved, span, definition) if keep_later else (None, [])
         present = self._base.image().topics.get(name) if replace else None
+        partitions = len(saved.topic.partitions) if keeping is None else len(keeping.ends)
+        offsets = saved.offsets if keeping is None else saved.offsets + sum(map(len, keeping.kept))
         is_finalized_now = is_finalized(self._base.image(), RELEASE_0_5)
         what = f"restore {topic}{'' if name == topic else f' as {name}'} from the backup of {moment(manifest.time_ms)}"
         remarks = [
             *accept_gaps([*_older_partitions(saved, manifest.time_ms), *gaps], allow_stale),
             *_replacing_remarks(present, keep_as),
-            *(_repetition_remarks(self._base.image(), what, keep_as) if present is not None else ()),
+            *keeping_remarks,
+            *(_repetition_remarks(self._base.image(), what, keep_as) if present is not None and keeping is None else ()),
             *self._exposure_remarks(topic, name if present is None else keep_as, keeps_acls=present is not None),
-            *_group_remarks(groups, is_finalized_now),
+            *(_group_remarks(groups, is_finalized_now) if keeping is None else ()),
             *definition.remarks,
         ]
         if at_ms is None and has_predecessor(image, saved.topic):
@@ -113,25 +127,44 @@ class RestoreRequests:
             "name": name,
             "backup_number": manifest.number,
             "backup_time_ms": manifest.time_ms,
-            "partitions": len(saved.topic.partitions),
-            "offsets": saved.offsets,
+            "partitions": partitions,
+            "offsets": offsets,
             "remarks": remarks,
             "kept_as": keep_as if present is not None else None,
+            **({"skip_until_ms": span.stop} if span else {}),
         }
         if dry_run:
             changes = await preview(present, saved, definition.configs, groups if is_finalized_now else [], self._member().positions)
+            if keeping is not None:
+                await read_backup(self._member(), partial(read_queues, found, groups))
+                changes = await preview_keeping(changes, keeping, groups, self._member().replaced)
             return {**answer, "changes": changes}
 
-        new = NewTopic(name, len(saved.topic.partitions), definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
+        new = NewTopic(name, partitions, definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
         positions = is_finalized_now and (bool(groups) or replace)
-        restoration = Restoration(new.topic_id, saved.topic.topic_id, manifest.number, manifest.time_ms, saved.offsets, "; ".join(remarks), positions)
+        later = keeping.later if keeping is not None else None
+        source_id = saved.topic.topic_id
+        restoration = Restoration(new.topic_id, source_id, manifest.number, manifest.time_ms, offsets, "; ".join(remarks), positions, later=later)
         operation = StartRestore(new, restoration, what, self._base.wall_time_ms(), bytes_per_second, keep_as if present is not None else "")
         return {"task": str(await self._submit(operation)), **answer}
 
-    def _check_possible(self, topic: str, name: str, keep_as: str) -> None:
+    async def _keeping(self, found: Found, saved: SavedTopic, span: range, definition: Definition) -> tuple[Keeping | None, list[str]]:
+        """The plan for the later records, and its remarks."""
+        image = self._base.image()
+        present = image.topics.get(saved.topic.name)
+        if present is None:
+            return None, ["the topic does not exist now, so there are no later records to keep"]
+        config = TopicConfig.parse(present.configs, self._base.settings)
+        was_compacted = config.compacted and not TopicConfig.parse(definition.configs, self._base.settings).compacted
+        keeping = await plan(found, saved, image, span, was_compacted, self._member().replaced)
+        return keeping, remarks_on(keeping, saved, config, self._base.wall_time_ms() - found.manifest.time_ms)
+
+    def _check_possible(self, topic: str, name: str, keep_as: str, keep_later: bool) -> None:
         self._member()
         image = self._base.image()
         level, feature = (RELEASE_0_5, REPLACING) if keep_as else (RELEASE_0_4, FEATURE)
+        if keep_later:
+            level, feature = RELEASE_0_6, KEEPING
         if not is_finalized(image, level):
             raise Refused("older_version", not_finalized_text(level, feature), "see docs/operations/upgrade.md")
         for one in (topic, name, keep_as or name):

@@ -29,6 +29,7 @@ from broker.node.parts.consumer_lag import ConsumerLag, GroupLags
 from broker.node.parts.events import NodeEvents
 from broker.node.parts.positions import GroupPositions
 from broker.node.parts.remote import Remote
+from broker.node.parts.replaced import ReplacedTopics
 from broker.node.parts.tracing import Tracing
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
@@ -159,6 +160,8 @@ class Member:
         self.tiering = Tiering(self._tier_context(base, short_of_disk), self.remote.tier_store, self.remote.cache)
         peers = Peers(base.node_id, base.leaders, base.links)
         self.positions = GroupPositions(self.coordination, self.shares.table, self.replicas.by_id, base.image, peers)
+        coordinators = self.coordination.groups, self.transactions.service.coordinators
+        self.replaced = ReplacedTopics(*coordinators, self.replicas.by_id, base.image, peers, lambda: alive_nodes(self.driver))
         self.restores = self._restores(base, short_of_disk)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
@@ -243,7 +246,7 @@ class Member:
 
     def _restores(self, base: NodeBase, short_of_disk: Callable[[], Collection[int]]) -> TopicRestores:
         context = RestoreContext(
-            base.clock, base.image, self.replicas.by_id, self.remote.cache.requests, base.tasks.spawn, self._has_room, short_of_disk
+            base.clock, base.image, self.replicas.by_id, self.remote.cache.requests, base.tasks.spawn, self._has_room, short_of_disk, self.replaced
         )
         peers = RestorePeers(base.node_id, base.links, base.controller, lambda: alive_nodes(self.driver), self._controls, self.positions)
         return TopicRestores(context, peers, base.wall_time_ms)

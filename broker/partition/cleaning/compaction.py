@@ -194,7 +194,7 @@ class Compaction:
             if kept:
                 view = memoryview(records)
                 remaining = b"".join([view[start:end] for start, end in zip(runs[::2], runs[1::2], strict=True)])
-                return _rebuild(payload, batch, remaining, kept, max_delta)
+                return with_records(payload, batch, remaining, kept, max_delta)
         # No record is left.
         if batch.base_offset not in self._plan.producers.get(producer_id, ()):
             return _NOTHING
@@ -275,7 +275,7 @@ def batches_of(payload: Buffer, expected: int) -> Iterator[Batch]:
         position, expected = end, base_offset + last_delta + 1
 
 
-def _rebuild(payload: memoryview, batch: Batch, records: bytes, count: int, max_delta: int) -> bytearray:
+def with_records(payload: memoryview, batch: Batch, records: bytes, count: int, max_delta: int) -> bytearray:
     """Return the batch with only these `count` records, compressed as before. `max_delta`: their largest timestamp delta."""
     fields = list(HEADER.unpack_from(payload, batch.start))
     if not batch.attributes & LOG_APPEND_TIME_BIT:

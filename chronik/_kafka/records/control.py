@@ -23,12 +23,16 @@ _VERSION = 0
 
 
 class Marker(NamedTuple):
-    """Ends a transaction of `producer_id`. `coordinator_epoch` fences markers of older coordinators."""
+    """Ends a transaction of `producer_id`. `coordinator_epoch` fences markers of older coordinators.
+
+    `decided_ms`: the wall time of the decision, or -1. As the timestamp of its markers, it dates the transaction alike in all partitions.
+    """
 
     producer_id: int
     producer_epoch: int
     coordinator_epoch: int
     commit: bool
+    decided_ms: int = -1
 
 
 class MarkerEnd(NamedTuple):

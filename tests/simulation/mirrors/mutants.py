@@ -64,7 +64,7 @@ def _forced_promotion_commits() -> list[Patch]:
 
 
 def _forced_promotion_aborts_nothing() -> list[Patch]:
-    return [(CopyWriter, "_end_transaction", lambda writer, producer_id, commit: None)]
+    return [(CopyWriter, "end_transaction", lambda writer, producer_id, commit: None)]
 
 
 MIRROR_MUTANTS = {

@@ -1,7 +1,7 @@
 """Fills one partition of a restored topic, on its leader. Loop thread only.
 
 The batches enter the log as those of a mirror do, with their offsets. The end of the log is the position, so any later leader just goes on. At the
-end, markers close the open transactions, and the partition forgets the old producers.
+end, markers close the open transactions, and the partition forgets the old producers. `later.appending` ends it in another way.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Interrupted(Exception):
 
 
 class Filler:
-    """Valid for the term of `writer`. `wanted()`: the task still runs.
+    """Valid for the term of `writer`; afterwards its methods raise Interrupted. `wanted()`: the task still runs.
 
     `hold_ms(size_bytes)`: how long to wait before asking again, or 0 if the node may write so much more now.
     """
@@ -38,28 +38,26 @@ class Filler:
         self._wanted = wanted
         self._hold_ms = hold_ms
 
-    async def run(self, reader: ChainReader, committed: Container[int]) -> None:
-        """Return when the partition is whole. `committed`: see `Manifest`. Raises Interrupted, and the errors of `reader`."""
-        if self._writer.copying:
-            try:
-                await self._copy(reader)
-            except (DamagedBatchError, UnusableBatchError) as error:
-                raise Damaged(str(error)) from error
+    async def promote(self, committed: Container[int]) -> None:
+        """Return when the partition is whole. `committed`: see `Manifest`."""
         while self._partition.copy_state.phase != PROMOTED:
             self._writer.promote(self._partition.last_stable_offset, committed)
-            await self._pause()
+            await self.pause()
 
-    async def _copy(self, reader: ChainReader) -> None:
+    async def copy(self, reader: ChainReader, ancestors: tuple[tuple[bytes, int], ...]) -> None:
+        """Append what is missing of the backup. `ancestors`: see `CopyState`. Raises the errors of `reader`."""
         writer = self._writer
+        if not writer.copying or writer.state.keeps_producers:
+            return
         head = await reader.head()
-        self._check_current()
-        writer.change(replace(writer.state, start_offset=head.start_offset))
+        self.check_current()
+        writer.change(replace(writer.state, start_offset=head.start_offset, ancestors=ancestors))
         async with aclosing(reader.stretches(head, self._position)) as stretches:
             async for stretch in stretches:
                 earlier_end = writer.end_offset
-                await self._append(stretch)
+                await self.append(stretch)
                 del stretch  # the reader may wait long for the next one
-                await self._wait_applied(earlier_end)  # so the slowest part of a majority sets the pace
+                await self.wait_applied(earlier_end)  # so the slowest part of a majority sets the pace
         self._skip_to(head.start_offset)
 
     @property
@@ -67,47 +65,54 @@ class Filler:
         """The batch that contains the log start may begin below it."""
         return max(self._writer.end_offset, self._writer.state.start_offset)
 
+    async def append(self, stretch: Stretch) -> None:
+        """Raises Damaged."""
+        try:
+            await self._append(stretch)
+        except (DamagedBatchError, UnusableBatchError) as error:
+            raise Damaged(str(error)) from error
+
     async def _append(self, stretch: Stretch) -> None:
         if stretch.lost:
             await self._check_no_transaction()
         batches = stretch.batches[position_of(stretch.batches, self._position) :]
         while batches:
-            self._check_current()
+            self.check_current()
             run = self._writer.next_run(batches, one_batch=False)
             if run is None:
                 raise Damaged(f"the batch after offset {self._position} is cut off")
             await self._admit(run.read_bytes)
-            self._check_current()
+            self.check_current()
             self._writer.append(run)
             batches = batches[run.read_bytes :]
         if stretch.end_offset > self._position:
             self._skip_to(stretch.end_offset)
 
     def _skip_to(self, offset: int) -> None:
-        self._check_current()
+        self.check_current()
         if offset > self._writer.end_offset:
             self._writer.skip_to(offset)
 
     async def _admit(self, size_bytes: int) -> None:
         await asyncio.sleep(0)  # other work runs between two runs of batches
         while hold_ms := self._hold_ms(size_bytes):
-            self._check_current()
+            self.check_current()
             await asyncio.sleep(hold_ms / 1000)
 
     async def _check_no_transaction(self) -> None:
         """Its marker may be among the lost offsets. The producer's next commit would then show aborted records."""
-        await self._wait_applied(self._writer.end_offset)
+        await self.wait_applied(self._writer.end_offset)
         if self._partition.producers.transactions.open:
             raise Damaged(f"a partial restore has lost the offsets from {self._position} on, and perhaps the end of a transaction with them")
 
-    async def _wait_applied(self, offset: int) -> None:
+    async def wait_applied(self, offset: int) -> None:
         while self._partition.high_watermark < offset:
-            await self._pause()
+            await self.pause()
 
-    async def _pause(self) -> None:
-        self._check_current()
+    async def pause(self) -> None:
+        self.check_current()
         await asyncio.sleep(POLL_S)
 
-    def _check_current(self) -> None:
+    def check_current(self) -> None:
         if self._writer.closed or not self._wanted():
             raise Interrupted

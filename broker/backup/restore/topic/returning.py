@@ -13,6 +13,8 @@ from typing import Protocol
 
 from broker.backup.archive import Damaged
 from broker.backup.restore.topic.choosing import backup_of
+from broker.backup.restore.topic.later.api import Replaced
+from broker.backup.restore.topic.later.positions import Joint, carried_over
 from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, read_queues
 from broker.metadata.image import TopicImage
 from broker.metadata.records import Restoration
@@ -43,17 +45,22 @@ class Groups(Protocol):
 class ReturningPositions:
     """For one task. It reads the backup once, and remembers the groups that are done."""
 
-    def __init__(self, restoration: Restoration, requests: Requests, groups: Groups) -> None:
+    def __init__(self, restoration: Restoration, requests: Requests, groups: Groups, replaced: Replaced) -> None:
         self._restoration = restoration
         self._requests = requests
         self._groups = groups
+        self._replaced = replaced
+        self._saved: SavedGroups | None = None
         self._left: list[SavedGroup] | None = None
         self._failures: list[str] = []
 
     async def run(self, topic: TopicImage) -> list[str]:
         """Returns why groups lack their positions. After KafkaError, BackupError or BucketError it can be called again."""
+        if self._saved is None:
+            self._saved = await self._requests.call(partial(_read, self._restoration))
+            self._failures = list(self._saved.gaps)
         if self._left is None:
-            self._left, self._failures = await self._requests.call(partial(_read, self._restoration))
+            self._left = await self._positions(topic, self._saved.groups)
         while self._left:
             group = self._left[-1]
             try:
@@ -66,6 +73,15 @@ class ReturningPositions:
         if await self._groups.remove_members(topic.name):
             await asyncio.sleep(REJOIN_S)
         return self._failures
+
+    async def _positions(self, topic: TopicImage, saved: list[SavedGroup]) -> list[SavedGroup]:
+        later = self._restoration.later
+        if later is None:
+            return list(saved)
+        ends = await self._replaced.ends(topic.topic_id)
+        joints = [Joint(seam, end.shift) for seam, end in zip(later.seams, ends, strict=True)]
+        present = await self._replaced.positions(topic, later.topic_id, final=True)
+        return [group for group in carried_over(saved, present.groups, joints) if group.name not in present.done]
 
 
 def _read(restoration: Restoration, bucket: Readable) -> SavedGroups:

@@ -14,14 +14,18 @@ from broker.backup.archive import BackupError, Chain, Damaged
 from broker.backup.restore.topic.allowance import Allowance
 from broker.backup.restore.topic.choosing import SavedTopic, read_saved
 from broker.backup.restore.topic.filling import Filler, Interrupted
+from broker.backup.restore.topic.later.api import Replaced
+from broker.backup.restore.topic.later.appending import LaterCopy, Source
 from broker.backup.restore.topic.reading import ChainReader
 from broker.io.tasks import OneAtATime, Spawn
 from broker.metadata.image import MetadataImage, TaskImage
-from broker.metadata.records import Restoration
+from broker.metadata.levels import RELEASE_0_6, is_finalized
+from broker.metadata.records import Later, Restoration
 from broker.partition.copy_state import PROMOTED
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
 from broker.remote.requests import Requests
+from chronik._kafka.errors import KafkaError
 from raft.api import Clock
 from wal.entry import GroupId
 
@@ -33,7 +37,7 @@ DISK_CHECK_MS = 1_000
 class RestoreContext(NamedTuple):
     """`partitions`: the replicas of this node. `has_room()`: its log can take more batches without slowing producers down.
 
-    `short_of_disk()`: the brokers whose disks are nearly full.
+    `short_of_disk()`: the brokers whose disks are nearly full. `replaced`: reads the topics whose later records are kept.
     """
 
     clock: Clock
@@ -43,6 +47,7 @@ class RestoreContext(NamedTuple):
     spawn: Spawn
     has_room: Callable[[], bool]
     short_of_disk: Callable[[], Collection[int]]
+    replaced: Replaced
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -63,6 +68,7 @@ class NodeRestore:
         self._restoration = restoration
         self._saved: SavedTopic | None = None
         self._loading = asyncio.Lock()
+        self._is_settled = False
         self._allowance = Allowance(context.requests.memory)
         self._waiting: deque[Partition] = deque()
         self._filling: set[GroupId] = set()
@@ -123,8 +129,8 @@ class NodeRestore:
             return  # the next leader goes on
         except Damaged as error:
             self._failure = f"{name}: {error}"
-        except (BackupError, BucketError) as error:
-            self._obstacles[partition.group_id] = f"{name}: {error}"
+        except (BackupError, BucketError, KafkaError) as error:
+            self._obstacles[partition.group_id] = f"{name}: {error.message if isinstance(error, KafkaError) else error}"
             self._retry_ms = self._context.clock.now_ms() + RETRY_MS
 
     async def _fill(self, partition: Partition) -> None:
@@ -135,9 +141,25 @@ class NodeRestore:
         writer = partition.copy_writer()
         if writer is None:
             raise Interrupted
-        reader = ChainReader(self._context.requests, saved.chains.get(partition.index, Chain()), self._allowance)
-        filling = Filler(partition, writer, wanted, partial(self._hold_ms, partition))
-        await filling.run(reader, saved.committed_in(partition.index))
+        context = self._context
+        chain = saved.chains.get(partition.index, Chain())
+        committed = saved.committed_in(partition.index)
+        ancestors = ((saved.topic.topic_id, chain.end_offset),) if is_finalized(context.image(), RELEASE_0_6) else ()
+        filler = Filler(partition, writer, wanted, partial(self._hold_ms, partition))
+        await filler.copy(ChainReader(context.requests, chain, self._allowance), ancestors)
+        later = self._restoration.later
+        if later is None:
+            await filler.promote(committed)
+            return
+        await self._settle(later)
+        source = Source(context.replaced, context.requests, later, committed)
+        await LaterCopy(partition, writer, filler, source).run()
+
+    async def _settle(self, later: Later) -> None:
+        async with self._loading:
+            if not self._is_settled:
+                await self._context.replaced.check_settled(later)
+                self._is_settled = True
 
     async def _load(self) -> SavedTopic:
         async with self._loading:

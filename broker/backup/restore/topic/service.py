@@ -93,7 +93,7 @@ class TopicRestores:
         if failures:
             await self._end(task_id, FAILED, failures[0])
         elif len(whole) < len(topic.partitions):
-            self._note(task_id, topic, reports)
+            self._note(task_id, topic, reports, restoration.offsets)
         elif restoration.positions:
             await self._mark_whole(task_id)
         else:
@@ -106,7 +106,8 @@ class TopicRestores:
             log.info("Task %d does not go on to the positions of groups: %s", task_id, error.message)
 
     async def _return_positions(self, task_id: int, restoration: Restoration, topic: TopicImage) -> None:
-        returning = self._returning.setdefault(task_id, ReturningPositions(restoration, self._context.requests, self._peers.groups))
+        context = self._context
+        returning = self._returning.setdefault(task_id, ReturningPositions(restoration, context.requests, self._peers.groups, context.replaced))
         self.standings.setdefault(task_id, Standing(restoration.offsets))
         try:
             failures = await returning.run(topic)
@@ -116,11 +117,11 @@ class TopicRestores:
             return
         await self._end(task_id, FAILED if failures else DONE, "; ".join(failures[:FAILURES_SHOWN]))
 
-    def _note(self, task_id: int, topic: TopicImage, reports: list[Report]) -> None:
+    def _note(self, task_id: int, topic: TopicImage, reports: list[Report], total: int) -> None:
         done = {number: offsets for report in reports for number, offsets in report.done.items()}
         notes = [report.obstacle for report in reports if report.obstacle]
         notes += _without_leader(topic, done)
-        self._show(task_id, topic, sum(done.values()), notes)
+        self._show(task_id, topic, min(sum(done.values()), total), notes)
 
     def _show(self, task_id: int, topic: TopicImage, done: int, notes: list[str]) -> None:
         before = self.standings.get(task_id, Standing())

@@ -1,0 +1,121 @@
+"""Plans a restore that keeps the later records of the topic that it replaces, and shows the operator what it will do."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from broker.backup.archive import moment
+from broker.backup.restore.topic.choosing import Found, SavedTopic
+from broker.backup.restore.topic.later.api import Ends, Replaced
+from broker.backup.restore.topic.later.planning import CannotKeep, expected_shift, seams_of
+from broker.backup.restore.topic.later.positions import Joint, carried_over
+from broker.backup.restore.topic.saved_positions import SavedGroup
+from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.records import Later
+from broker.node.health.problems import named
+from broker.node.parts.refused import Refused
+from broker.partition.config import TopicConfig
+from chronik._kafka.errors import KafkaError
+
+Json = Mapping[str, Any]
+
+
+class Keeping(NamedTuple):
+    """`ends`: of the partitions of the `present` topic."""
+
+    present: TopicImage
+    later: Later
+    ends: Sequence[Ends]
+
+    @property
+    def kept(self) -> list[range]:
+        """The offsets in each partition of the present topic."""
+        return [range(seam.start_offset, one.end_offset) for seam, one in zip(self.later.seams, self.ends, strict=True)]
+
+
+def skipped_span(keep_later: bool, from_ms: int | None, until_ms: int | None, now_ms: int) -> range:
+    """It never reaches into the future: a transaction that is still open must be kept in all partitions. Raises Refused."""
+    if from_ms is None and until_ms is None:
+        return range(0)
+    if not keep_later:
+        raise Refused("invalid_request", "--skip-from and --skip-until choose among the later records", "add --keep-later, or leave them out")
+    if from_ms is None:
+        raise Refused("invalid_request", "--skip-until ends a span of time", "add --skip-from")
+    span = range(from_ms, now_ms if until_ms is None else min(until_ms, now_ms))
+    if not span:
+        raise Refused("invalid_request", "the skipped span is empty", "give --skip-from a time in the past, before that of --skip-until")
+    return span
+
+
+async def plan(found: Found, saved: SavedTopic, image: MetadataImage, span: range, was_compacted: bool, replaced: Replaced) -> Keeping:
+    """`image` has a topic with the name of `saved`. Raises Refused."""
+    present = image.topics[saved.topic.name]
+    if found.image.cluster_id != image.cluster_id:
+        reason = "that backup is from before the whole cluster was restored, so it is unknown which records came after it"
+        raise Refused("invalid_request", reason, "choose a later backup, or leave out --keep-later")
+    if span and found.manifest.time_ms > span.start:
+        reason = f"the backup of {moment(found.manifest.time_ms)} is from after --skip-from, and a restore keeps all of its records"
+        raise Refused("invalid_request", reason, "leave out --at, or give it an earlier time")
+    try:
+        ends = await replaced.ends(present.topic_id)
+        seams = seams_of(saved, present, ends, was_compacted)
+    except KafkaError as error:
+        raise _unavailable(present, error) from error
+    except CannotKeep as error:
+        raise Refused("invalid_request", str(error), error.hint) from error
+    return Keeping(present, Later(present.topic_id, seams, span.start, span.stop), ends)
+
+
+def remarks_on(keeping: Keeping, saved: SavedTopic, config: TopicConfig, backup_age_ms: int) -> list[str]:
+    """`config`: of the present topic."""
+    later, name = keeping.later, keeping.present.name
+    remarks = ["the later records are kept"]
+    if later.skip_until_ms:
+        remarks = [f"the later records are kept, except those from {moment(later.skip_from_ms)} to {moment(later.skip_until_ms)}"]
+    seams = {f"{name}-{number}": seam for number, seam in enumerate(later.seams)}
+    holes = [
+        f"{part} ({seam.cut_offset} to {seam.start_offset - 1})"
+        for part, seam in seams.items()
+        if seam.aligned and seam.start_offset > seam.cut_offset
+    ]
+    if holes:
+        remarks.append(f"these later offsets are deleted, and transactions that wrote to them may be torn: {named(holes)}")
+    if not all(seam.aligned for seam in later.seams):
+        remarks.append(f"{name} was created or restored again since the backup, so its records get other offsets")
+    if len(later.seams) > len(saved.topic.partitions):
+        remarks.append(f"it keeps the {len(later.seams)} partitions that it has now")
+    if config.compacted and later.skip_until_ms:
+        remarks.append("where compaction has removed a value for a skipped one, the key gets an older value")
+    if config.compacted and backup_age_ms > config.delete_retention_ms:
+        remarks.append("the backup is older than delete.retention.ms, so keys that were deleted since may come back")
+    return remarks
+
+
+async def preview_keeping(changes: Json, keeping: Keeping, saved: Sequence[SavedGroup], replaced: Replaced) -> Json:
+    """Adds to `replacing.preview`. The `queues` of `saved` must be filled. Raises Refused."""
+    topic = keeping.present
+    try:
+        present = (await replaced.positions(topic, topic.topic_id, final=False)).groups
+    except KafkaError as error:
+        raise _unavailable(topic, error) from error
+    joints = [Joint(seam, expected_shift(seam)) for seam in keeping.later.seams]
+    partitions = [{**row, "kept": [kept.start, kept.stop]} for row, kept in zip(changes["partitions"], keeping.kept, strict=True)]
+    now, then = _starts(present), _starts(saved)
+    rows = []
+    for place, restored in sorted(_starts(carried_over(saved, present, joints)).items()):
+        joint = joints[place[1]]
+        goes_back = place in then and (place not in now or joint.returns_to(then[place]))
+        note = "reads again from there" if goes_back else "goes on where it is"
+        rows.append({"group": place[0], "partition": place[1], "now": now.get(place), "restored": restored, "note": note})
+    return {**changes, "partitions": partitions, "positions": rows}
+
+
+def _starts(groups: Sequence[SavedGroup]) -> dict[tuple[str, int], int]:
+    """The first unfinished offset, by group and partition."""
+    offsets = {(one.name, number): committed.offset for one in groups for (_, number), committed in one.offsets.items()}
+    return offsets | {(one.name, number): progress.start_offset for one in groups for (_, number), progress in one.queues.items()}
+
+
+def _unavailable(topic: TopicImage, error: KafkaError) -> Refused:
+    return Refused("unavailable", f"{topic.name} cannot be read now: {error.message}", "if a partition is lost, leave out --keep-later")

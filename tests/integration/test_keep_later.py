@@ -1,0 +1,238 @@
+"""`kraft-ctl backup restore --replace --keep-later` on a real node. `test_operator.py` does it under load, with kills and full disks."""
+
+import json
+import time
+
+import pytest
+
+from chronik._kafka.client.administration import partitions
+from chronik._kafka.client.connection.client import Client, parse_servers
+from tests.integration.buckets import TIERED, VALUES, wait_tier
+from tests.integration.commands import ctl
+from tests.integration.test_topic_restore import commit, committed, create, producer_of, read, restore, save, with_bucket, work_off, write
+from tests.processes import wait_until
+
+pytestmark = pytest.mark.slow
+KEEP = "--replace --keep-later"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with with_bucket(tmp_path_factory.mktemp("later"), 1) as made:
+        yield made
+        assert not made.surprises()
+
+
+def values(cluster, topic, partition=0, isolation="read_committed"):
+    return [record[3] for record in read(cluster, topic, partition, isolation)]
+
+
+def a_new_millisecond():
+    """A time after all that has happened, and before all that will."""
+    moment_ms = int(time.time() * 1000) + 2
+    wait_until("a later time", lambda: time.time() * 1000 > moment_ms + 1)
+    return moment_ms
+
+
+def in_transaction(cluster, name):
+    producer = producer_of(cluster, **{"transactional.id": name})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    return producer
+
+
+def delete_records(cluster, topic, offsets):
+    with Client(parse_servers(cluster.bootstrap), 60) as client:
+        partitions.delete_records(client, topic, offsets)
+
+
+def preview(cluster, line):
+    return json.loads(restore(cluster, f"{line} --dry-run --format json"))
+
+
+def test_transactions_stay_whole_across_the_backup_and_the_replacement(cluster):
+    create(cluster, "ledger", {}, 2)
+    across_backup, aborted, across_both, given_up = (in_transaction(cluster, f"bank-{number}") for number in range(4))
+    write(across_backup, "ledger", [b"debit"], 0)
+    write(aborted, "ledger", [b"aborted"], 0)
+    write(across_both, "ledger", [b"first"], 0)
+    at_ms = save(cluster)
+    write(across_backup, "ledger", [b"credit"], 1)
+    across_backup.commit_transaction(60)
+    aborted.abort_transaction(60)
+    write(across_both, "ledger", [b"second"], 1)
+    write(given_up, "ledger", [b"given up"], 1)
+
+    for _ in range(2):
+        restore(cluster, f"ledger --at {at_ms} {KEEP} --yes")
+
+    write(across_both, "ledger", [b"third"], 0)
+    across_both.commit_transaction(60)
+    given_up.abort_transaction(60)
+    expected = [[b"debit", b"first", b"third"], [b"credit", b"second"]]
+    wait_until("the markers", lambda: [values(cluster, "ledger", number) for number in (0, 1)] == expected)
+
+
+def test_a_span_is_left_out_by_the_times_of_records_and_of_commits(cluster):
+    create(cluster, "sales", {}, 2)
+    plain = producer_of(cluster, **{"compression.type": "zstd", "linger.ms": 1000})
+    ends_inside, ends_after = in_transaction(cluster, "till-1"), in_transaction(cluster, "till-2")
+    write(plain, "sales", [b"saved"])
+    write(ends_inside, "sales", [b"bad, in the backup"])
+    save(cluster)
+    write(ends_inside, "sales", [b"bad, before the span"], 1)
+    from_ms = a_new_millisecond()
+    ends_inside.commit_transaction(60)
+    write(ends_after, "sales", [b"good, in the span"], 1)
+    until_ms = a_new_millisecond()
+    write(ends_after, "sales", [b"good, after the span"])
+    ends_after.commit_transaction(60)
+    for value, time_ms in [(b"before", from_ms - 1), (b"bad", from_ms), (b"after", until_ms), (b"bad", until_ms - 1)]:
+        plain.produce("sales", value, partition=0, timestamp=time_ms)
+    assert plain.flush(60) == 0
+    write(plain, "sales", [b"bad, the producer's last batch"], timestamp=from_ms)
+    before = [read(cluster, "sales", number) for number in (0, 1)]
+
+    restore(cluster, f"sales {KEEP} --skip-from {from_ms} --skip-until {until_ms} --yes")
+
+    good = [[record for record in records if not record[3].startswith(b"bad")] for records in before]
+    assert [read(cluster, "sales", number) for number in (0, 1)] == good
+    assert [len(records) for records in good] == [4, 1]
+    assert values(cluster, "sales", 1, "read_uncommitted") == [b"good, in the span"]
+    write(plain, "sales", [b"goes on"])
+    assert values(cluster, "sales")[-2:] == [b"after", b"goes on"]
+
+
+def test_each_key_ends_with_its_newest_value_or_tombstone(cluster):
+    create(cluster, "accounts", {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"})
+    producer = producer_of(cluster)
+    write(producer, "accounts", [b"new"], key=b"ada")
+    write(producer, "accounts", [b"new"], key=b"bob")
+    at_ms = save(cluster)
+    for value in (b"checked", b"active"):
+        write(producer, "accounts", [value], key=b"ada")
+    write(producer, "accounts", [None], key=b"bob")
+    wait_until("compaction", lambda: values(cluster, "accounts") == [b"active", None])
+    task_id = json.loads(restore(cluster, f"accounts --at {at_ms} {KEEP} --yes --no-wait --format json"))["task"]
+    write(producer, "accounts", [b"closed"], key=b"ada")
+    ctl(cluster, f"task wait {task_id} --timeout 60")
+    assert {key: value for _, _, key, value, _ in read(cluster, "accounts")} == {b"ada": b"closed", b"bob": None}
+
+
+def test_groups_go_back_only_for_records_that_return(cluster):
+    create(cluster, "jobs", {}, 2)
+    ctl(cluster, "config set group workers share.auto.offset.reset=earliest")
+    producer = producer_of(cluster)
+    write(producer, "jobs", [b"a", b"b"], 0)
+    write(producer, "jobs", [b"u", b"v"], 1)
+    work_off(cluster, "jobs", 4)
+    write(producer, "jobs", [b"c"], 0)
+    commit(cluster, "billing", "jobs", [2, 1])
+    at_ms = save(cluster)
+    ctl(cluster, "topic alter jobs --partitions 3")
+    producer = producer_of(cluster)
+    delete_records(cluster, "jobs", {0: 3})
+    for number, later in enumerate([[b"d"], [b"w", b"x"], [b"y", b"z"]]):
+        write(producer, "jobs", later, number)
+    work_off(cluster, "jobs", 5, released=[b"w"])
+    commit(cluster, "billing", "jobs", [4, 3, 1])
+    commit(cluster, "new", "jobs", [3, 4, 2])
+
+    shown = preview(cluster, f"jobs --at {at_ms} {KEEP}")["changes"]
+    restore(cluster, f"jobs --at {at_ms} {KEEP} --yes")
+
+    assert [one["kept"] for one in shown["partitions"]] == [[3, 4], [2, 4], [0, 2]]
+    positions = {group: [one["restored"] for one in shown["positions"] if one["group"] == group] for group in ("billing", "new", "workers")}
+    assert positions == {"billing": [2, 3, 1], "new": [3, 4, 2], "workers": [2, 2, 2]}
+    assert [(one["group"], one["partition"]) for one in shown["positions"] if "again" in one["note"]] == [("billing", 0), ("workers", 0)]
+    assert [committed(cluster, group, "jobs", 3) for group in ("billing", "new")] == [positions["billing"], positions["new"]]
+    assert work_off(cluster, "jobs", 3) == [b"c", b"d", b"w"]
+    assert [b"".join(values(cluster, "jobs", number)) for number in range(3)] == [b"abcd", b"uvwx", b"yz"]
+
+
+def test_records_of_a_topic_that_was_created_again_follow_those_of_the_backup(cluster):
+    create(cluster, "orders", {}, 2)
+    producer = in_transaction(cluster, "shop")
+    write(producer_of(cluster), "orders", [b"old 0", b"old 1"])
+    write(producer, "orders", [b"aborted"])
+    commit(cluster, "shipping", "orders", [2])
+    at_ms = save(cluster)
+    producer.abort_transaction(60)
+    ctl(cluster, "topic delete orders --yes")
+    create(cluster, "orders", {})
+    producer = in_transaction(cluster, "shop")
+    write(producer, "orders", [b"new 0", b"new 1"])
+    producer.commit_transaction(60)
+    commit(cluster, "fresh", "orders", [1])
+    assert "has 1 partitions now and had 2" in restore(cluster, f"orders --at {at_ms} {KEEP} --yes", code=2)
+    ctl(cluster, "topic alter orders --partitions 2")
+
+    for moves in (True, False):
+        assert ("its records get other offsets" in restore(cluster, f"orders --at {at_ms} {KEEP} --yes")) == moves
+        records = read(cluster, "orders")
+        assert [record[3] for record in records] == [b"old 0", b"old 1", b"new 0", b"new 1"]
+        assert [committed(cluster, group, "orders") for group in ("shipping", "fresh")] == [[2], [records[-1][0]]]
+
+
+def test_later_records_that_were_deleted_are_named_and_no_aborted_one_appears(cluster):
+    create(cluster, "logs", {})
+    producer = in_transaction(cluster, "logger")
+    write(producer_of(cluster), "logs", [b"saved"])
+    write(producer, "logs", [b"aborted"])
+    at_ms = save(cluster)
+    producer.abort_transaction(60)
+    producer.begin_transaction()
+    write(producer, "logs", [b"deleted", b"kept"])
+    producer.commit_transaction(60)
+    delete_records(cluster, "logs", {0: 4})
+    assert "may be torn: logs-0 (2 to 3)" in restore(cluster, f"logs --at {at_ms} {KEEP} --yes")
+    assert [(record[0], record[3]) for record in read(cluster, "logs")] == [(0, b"saved"), (4, b"kept")]
+
+
+def test_tiered_later_records_are_kept_and_cannot_be_deleted_meanwhile(cluster):
+    create(cluster, "clicks", {**TIERED, "local.retention.bytes": "1"})
+    producer = producer_of(cluster)
+    write(producer, "clicks", VALUES[:10])
+    at_ms = save(cluster)
+    write(producer, "clicks", VALUES[10:500])
+    wait_tier(cluster, "local_start_offset", 200)
+    before = read(cluster, "clicks")
+    task_id = json.loads(restore(cluster, f"clicks --at {at_ms} {KEEP} --yes --throttle 1 --no-wait --format json"))["task"]
+    assert "A restore is copying" in ctl(cluster, "topic delete clicks-replaced --yes", code=1)
+    ctl(cluster, "topic alter clicks-replaced --config retention.ms=1")
+    assert cluster.nodes[1].post(f"/admin/tasks/{task_id}/limit", bytes_per_second=2_000_000)[0] == 200
+    assert "done, 500 of 500 offsets" in ctl(cluster, f"task wait {task_id} --timeout 60")
+    ctl(cluster, "topic delete clicks-replaced --yes")
+    assert read(cluster, "clicks") == before
+
+
+def test_records_that_are_deleted_during_the_copy_fail_the_restore(cluster):
+    create(cluster, "stock", {})
+    producer = producer_of(cluster)
+    write(producer, "stock", VALUES[:300])
+    at_ms = save(cluster)
+    write(producer, "stock", [b"deleted", b"stays"])
+    task_id = json.loads(restore(cluster, f"stock --at {at_ms} {KEEP} --yes --throttle 1 --no-wait --format json"))["task"]
+    delete_records(cluster, "stock-replaced", {0: 301})
+    cluster.nodes[1].post(f"/admin/tasks/{task_id}/limit", bytes_per_second=0)
+    assert "from offset 300 on were deleted before they were copied" in ctl(cluster, f"task wait {task_id} --timeout 60", code=1)
+    assert values(cluster, "stock") == [b"stays"]
+
+
+def test_what_cannot_be_kept_is_refused(cluster):
+    create(cluster, "notes", {})
+    first_ms = save(cluster)
+    ctl(cluster, "topic delete notes --yes")
+    create(cluster, "notes", {})
+    second_ms = save(cluster)
+    restore(cluster, f"notes --at {second_ms} --replace --yes")
+    refusals = {
+        "--keep-later": "add --replace",
+        "--replace --skip-from 1m": "add --keep-later",
+        f"{KEEP} --skip-until 1m": "add --skip-from",
+        f"{KEEP} --skip-from 1m --skip-until 2m": "the skipped span is empty",
+        f"{KEEP} --at {second_ms} --skip-from {first_ms}": "is from after --skip-from",
+        f"{KEEP} --at {first_ms}": "it is unknown which of its records came later",
+    }
+    for flags, reason in refusals.items():
+        assert reason in restore(cluster, f"notes {flags} --yes", code=2)
