@@ -34,9 +34,9 @@ OF_A_BUSY_MACHINE = {"disk_slow", "loop_stalled", "cpu_limping", "disk_limping"}
 
 
 @contextmanager
-def on_small_disks(directory: Path, sizes_mib: Sequence[int]) -> Iterator[ProcessCluster]:
+def on_small_disks(directory: Path, sizes_mib: Sequence[int], environment: dict[str, str] | None = None) -> Iterator[ProcessCluster]:
     """A node for each size; with 0 it uses the machine's disk."""
-    cluster = ProcessCluster(directory, len(sizes_mib))
+    cluster = ProcessCluster(directory, len(sizes_mib), environment)
     with ExitStack() as stack:
         for node, size_mib in zip(cluster.nodes.values(), sizes_mib, strict=True):
             data = node.directory / "data"
