@@ -45,7 +45,7 @@ from broker.node.health.setting_warnings import SettingWarnings
 from broker.node.health.status import NodeView
 from broker.node.inspector import Inspector
 from broker.node.joining import Joining
-from broker.node.older_copy import check_not_older, serve_remembered, skip_terms
+from broker.node.older_copy import TermJump, check_not_older, serve_remembered
 from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
@@ -173,15 +173,17 @@ class Node:
         joining = Joining(base, progress, lost)
         joining.serve_peers()
         serve_remembered(base, self.health.neighbours)
+        flushed_number = base.store.flushed_number
         seeds_remember = await check_not_older(base)
         found = await joining.find()
         marks = MarkFile(base.files, base.directory)
         apply_marks(marks.load(), base.store.groups)
         member = Member(base, joining.create_meta(found), self.health.short_of_disk, lambda: self.health.unfit)
-        if not seeds_remember:
-            skip_terms(member.driver, base.random)
+        jump = None if seeds_remember else TermJump(base, member, flushed_number)
         self._take_part(joining, member)
         progress.stage = "catching_up"
+        if jump is not None:
+            await jump.maybe_call_off()
         await joining.register(member)
         await member.clocks.read()  # before this node takes its own clock for right
         member.serve()

@@ -4,26 +4,37 @@ Such a node has forgotten votes and records that it has acknowledged. So it asks
 its last flush, from its health reports. Seeds that do not respond are not waited for, or a whole cluster could not start. The registration of the
 broker then still finds a copy from before its last start (`RegisterBroker.is_older_than`).
 
-After an outage of all nodes nobody may remember, so an older copy can vote. `skip_terms` makes sure that the nodes with the newer entries notice it
-(docs/adr/0123).
+After an outage of all nodes nobody may remember, so an older copy can vote. `TermJump` makes sure that the nodes with the newer entries notice it
+(docs/adr/0123). A node whose seeds have forgotten it, or that has none, asks the other members as soon as it knows them.
 """
 
 from __future__ import annotations
 
 import asyncio
-from random import Random
+from typing import NamedTuple
 
 import msgspec
 
 from broker.metadata.joining.identity import as_retired
+from broker.metadata.operations.controller import sleep
 from broker.node.health.neighbours import Neighbours
 from broker.node.parts.base import NodeBase
+from broker.node.parts.member import Member
 from chronik._base.errors import DataDirectoryError
-from raft.driver import Driver
+from raft.core.replica_id import node_of
+from raft.group import RaftGroup
 
 METHOD_REMEMBERED = "node.remembered"
 CALL_TIMEOUT_MS = 500
 TERMS_SKIPPED = (16, 272)
+ADDRESSES_WAIT_MS = 2_000
+POLL_MS = 20
+
+
+class _Skipping(NamedTuple):
+    group: RaftGroup
+    term_min_before: int
+    term_min: int
 
 
 class Remembered(msgspec.Struct, frozen=True):
@@ -75,16 +86,44 @@ async def check_not_older(base: NodeBase) -> bool:
     return any(answer.flushed_number for answer in answers)
 
 
-def skip_terms(driver: Driver, random: Random) -> None:
-    """Make the next election of each recovered group skip a random number of terms.
+class TermJump:
+    """Makes the next election of each recovered group skip a random number of terms. Create it before the driver starts.
 
     An older copy has forgotten its last terms. If they were used again, other entries would have the index and term of the forgotten ones, and
     Raft would take them for the same.
     """
-    skipped = random.randrange(*TERMS_SKIPPED)
-    for group in driver.groups.values():
-        if not group.fresh and len(group.core.membership.voters) > 2:  # with fewer voters, each takes part in every election
-            driver.elections.require_term(group, group.term + skipped)
+
+    def __init__(self, base: NodeBase, member: Member, flushed_number: int) -> None:
+        """`flushed_number`: the last flush that the data directory had at the start."""
+        self._base = base
+        self._member = member
+        self._flushed_number = flushed_number
+        self._skipping: list[_Skipping] = []
+        skipped = base.random.randrange(*TERMS_SKIPPED)
+        for group in member.driver.groups.values():
+            if not group.fresh and len(group.core.membership.voters) > 2:  # with fewer voters, each takes part in every election
+                self._skipping.append(_Skipping(group, group.core.term_min, group.term + skipped))
+                member.driver.elections.require_term(group, group.term + skipped)
+
+    async def maybe_call_off(self) -> None:
+        """Skip no terms if a voter that is no seed remembers this very data directory. Call it before the node registers its new process."""
+        base, meta = self._base, self._member.meta_group
+        seeds = {seed.node_id for seed in base.links.seeds}
+        others = {node_of(voter) for voter in meta.core.membership.voters} - seeds - {base.node_id}
+        if not others or not self._skipping:
+            return
+        end_ms = base.clock.now_ms() + ADDRESSES_WAIT_MS
+        while not others <= base.links.peers.keys() and base.clock.now_ms() < end_ms:  # they are in the log, which is being applied
+            await sleep(base.clock, POLL_MS)
+        addresses = [base.links.peers[node] for node in sorted(others) if node in base.links.peers]
+        answers = await asyncio.gather(*(_ask(base, address, self._member.identity.directory_id) for address in addresses))
+        is_remembered = any(answer.flushed_number for answer in answers)
+        may_be_older = any(answer.missing_in(base.incarnation, self._flushed_number, damaged=False) for answer in answers)
+        if may_be_older or not is_remembered:
+            return
+        for group, term_min_before, term_min in self._skipping:
+            if group.core.term_min == term_min:  # else it was raised again, for another reason
+                group.core.term_min = term_min_before
 
 
 async def _ask(base: NodeBase, address: str, directory_id: str) -> Remembered:
