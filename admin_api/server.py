@@ -142,9 +142,11 @@ async def serve(
 
     def create() -> tuple[ASGIApp, LiveFeed]:
         from admin_api.app import create_app
+        from admin_api.correlating import Correlating
         from admin_api.live import LiveFeed
 
-        return create_app(view, operations, tasks, diagnostics, config, token, gateway), LiveFeed(gateway, view, config, token)
+        app = create_app(view, operations, tasks, diagnostics, config, token, gateway)
+        return Correlating(app), LiveFeed(gateway, view, config, token)
 
     return await serve_app(create, config.host, config.port, local=config.socket, busy=view.is_electing, token=token, tls=config.tls)
 

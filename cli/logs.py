@@ -16,6 +16,7 @@ from typing import TextIO
 
 from broker.io.log_levels import CLUSTER, RAFT, SERVER, TARGETS, TRACE, parse_levels, set_levels
 from broker.io.recent_log import RecentLog
+from chronik._base.correlation import current_id
 from cli.terminal import JSON, LINES, ONE_LINE
 
 __all__ = ["CLUSTER", "RAFT", "SERVER", "TARGETS", "TRACE", "configure", "logger", "parse_levels"]
@@ -44,6 +45,8 @@ class _Formatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         message = _message(record).translate(ONE_LINE)
         line = f"[{_NAMES.get(record.levelno, 'INFO')}] {self._worker}{message}"
+        if id_ := current_id():
+            line = f"{line} [correlation_id={id_}]"
         if self._journal:  # journald adds the time
             line = f"<{_PRIORITIES.get(record.levelno, 6)}>{line}"
         elif self._timestamps:
@@ -52,7 +55,7 @@ class _Formatter(logging.Formatter):
 
 
 class _JsonFormatter(logging.Formatter):
-    """One JSON object per line: time, level, target, message and, if any, worker and exception."""
+    """One JSON object per line: time, level, target, message and, if any, worker, correlation_id and exception."""
 
     def __init__(self, worker: int) -> None:
         super().__init__()
@@ -63,6 +66,8 @@ class _JsonFormatter(logging.Formatter):
         content: dict[str, str | int] = {"time": _utc(record), "level": level, "target": record.name, "message": _message(record)}
         if self._worker >= 0:
             content["worker"] = self._worker
+        if id_ := current_id():
+            content["correlation_id"] = id_
         if record.exc_info:
             content["exception"] = self.formatException(record.exc_info)
         return json.dumps(content, ensure_ascii=False).translate(JSON)

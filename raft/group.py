@@ -61,6 +61,7 @@ class RaftGroup:
         "campaigns",
         "closed",
         "confirmed_ms",
+        "conflict_term",
         "contact_ms",
         "core",
         "dirty",
@@ -131,6 +132,7 @@ class RaftGroup:
         self.promised_until_ms = NEVER  # end of our promises to the leader that this replica has stopped following
         self.votes_from_ms = 0  # until then, a leader may have a lease that the former process of this node has confirmed
         self.reading = False  # entries to apply are being read from disk
+        self.conflict_term = 0  # the newest term whose leader was logged as outdated
         self.progress_moved = False
         self.reads_waiting: list[tuple[int, int, Callable[[int], None]]] = []  # ReadIndex: (asked at ms, index, done)
         self.at_end: dict[int, Reached] = {}  # by replica

@@ -69,6 +69,13 @@ def old_term(group: Group, message: Message) -> None:
     log.log(_level(group), "%s: term mismatch: local=%d, remote=%d (a message of node %d)", group.name, group.term, message.term, node)
 
 
+def old_leader(group: Group, message: Message) -> None:
+    """A leader was cut off or paused, and has missed the election of its successor."""
+    level = logging.WARNING if group.group_id == META_GROUP else logging.DEBUG
+    text = "%s: Raft election conflict: node %d claims to be leader, but node %d is already leader; term %d has replaced term %d, so it steps down"
+    log.log(level, text, group.name, node_of(message.sender), group.leader, group.term, message.term)
+
+
 def committed(group: Group) -> None:
     log.debug("%s: Log committed: index=%d", group.name, group.commit_index)
 

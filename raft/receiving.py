@@ -150,7 +150,7 @@ class Receiving:
             return
         else:
             if message.term < core.term:
-                log_messages.old_term(group, message)
+                self._log_old_term(group, message)
             try:
                 core.step(message, elections.leader_alive(group) if kind not in LEADER_SAYS else False)
             except ConflictError as error:
@@ -173,6 +173,13 @@ class Receiving:
             elif kind == MessageType.VOTE and core.vote == message.sender and core.term == message.term:
                 elections.arm(group)  # restart the election timer after granting a vote (Raft 5.2)
         self._stepped(group)
+
+    def _log_old_term(self, group: RaftGroup, message: Message) -> None:
+        log_messages.old_term(group, message)
+        has_rival = message.type in LEADER_SAYS and group.core.leader not in (0, message.sender)
+        if has_rival and message.term > group.conflict_term:
+            group.conflict_term = message.term
+            log_messages.old_leader(group, message)
 
     def _step_answer(self, group: RaftGroup, peer: Peer, message: Message) -> None:
         core, kind = group.core, message.type

@@ -6,12 +6,15 @@ the offsets are committed to the log. While a coordinator starts or hands over, 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import CommitRequest, TopicPartition
 from broker.coordinator.groups.records import StoredOffset
 from broker.metadata.operations.controller import sleep
 from broker.network.request import Request
 from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.commit_failures import CommitFailures
 from broker.serving.groups import coordinator, name_and_id
 from broker.serving.permissions import Need, Rule, each_topic
 from broker.serving.routes import Reply, Waiting, replying
@@ -35,23 +38,45 @@ REST_MS = 10_000
 _POLL_MS = 20
 
 _CODES = {ErrorCode.MESSAGE_TOO_LARGE: ErrorCode.INVALID_COMMIT_OFFSET_SIZE}
+_Reply = Callable[[OffsetCommitResponse], None]
 
 
 class _Commits:
-    """Passes commits to their coordinators, and holds them while one moves."""
+    """Passes commits to their coordinators, holds them while one moves, and logs their errors."""
 
     def __init__(self) -> None:
         self._rest_until_ms: dict[int | None, int] = {}  # by the coordinator's partition
+        self._failures = CommitFailures()
 
     def handle(self, services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> Waiting:
-        machine = _ready_coordinator(services, body.group_id)
-        if machine is None:
-            request.exclusive = True  # a later commit must not overtake this one
-            return self._wait(services, request, body, reply)
-        _commit(machine, services, request, body, reply)
+        def log_and_reply(response: OffsetCommitResponse) -> None:
+            code = _first_error(response)
+            if code:
+                self._log(services, request, body, code)
+            reply(response)
+
+        try:
+            machine = _ready_coordinator(services, body.group_id)
+            if machine is None:
+                request.exclusive = True  # a later commit must not overtake this one
+                return self._wait(services, request, body, log_and_reply)
+            _commit(machine, services, request, body, log_and_reply)
+        except KafkaError as error:
+            self._log(services, request, body, error.code)
+            raise
         return None
 
-    async def _wait(self, services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> None:
+    def _log(self, services: Services, request: Request, body: OffsetCommitRequest, code: int) -> None:
+        self._failures.note(services.broker.clock.now_ms(), request, body.group_id, ErrorCode(code))
+
+    async def _wait(self, services: Services, request: Request, body: OffsetCommitRequest, reply: _Reply) -> None:
+        try:
+            _commit(await self._next_coordinator(services, body), services, request, body, reply)
+        except KafkaError as error:
+            self._log(services, request, body, error.code)
+            raise
+
+    async def _next_coordinator(self, services: Services, body: OffsetCommitRequest) -> GroupsMachine:
         clock, partition = services.broker.clock, services.broker.coordination.groups.partition_of(body.group_id)
         end_ms = clock.now_ms() + MOVE_WAIT_MS
         while (machine := _ready_coordinator(services, body.group_id)) is None:
@@ -60,7 +85,15 @@ class _Commits:
             if clock.now_ms() < self._rest_until_ms.get(partition, 0):
                 raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
             await sleep(clock, _POLL_MS)
-        _commit(machine, services, request, body, reply)
+        return machine
+
+
+def _first_error(response: OffsetCommitResponse) -> int:
+    for topic in response.topics:
+        for partition in topic.partitions:
+            if partition.error_code:
+                return partition.error_code
+    return 0
 
 
 def _ready_coordinator(services: Services, group_id: str) -> GroupsMachine | None:
@@ -73,7 +106,7 @@ def _ready_coordinator(services: Services, group_id: str) -> GroupsMachine | Non
         return None
 
 
-def _commit(machine: GroupsMachine, services: Services, request: Request, body: OffsetCommitRequest, reply: Reply) -> None:
+def _commit(machine: GroupsMachine, services: Services, request: Request, body: OffsetCommitRequest, reply: _Reply) -> None:
     version = request.api_version
     by_id = version >= FIRST_VERSION_TOPIC_ID
     expires_ms = -1

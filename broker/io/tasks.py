@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from functools import partial
 from typing import Any
 
+from chronik._base.correlation import correlated
 from chronik._base.errors import WalError
 
 Spawn = Callable[[Coroutine[Any, Any, None]], None]
@@ -24,7 +25,8 @@ class Tasks:
     def spawn(self, work: Coroutine[Any, Any, None], essential: bool = False) -> None:
         """An exception of `work` is logged and counted. It ends the node if it comes from the log, or if the task is `essential`: it changes
         replicas, or guards the node's identity."""
-        task = asyncio.ensure_future(work)
+        with correlated(""):  # background work belongs to no request
+            task = asyncio.ensure_future(work)
         self._running.add(task)
         task.add_done_callback(partial(self._ended, essential))
 

@@ -24,6 +24,7 @@ from broker.network.request import API_VERSIONS_KEY, NEVER_FLEXIBLE, PRODUCE_KEY
 from broker.network.stats import NetworkStats
 from broker.network.steps import measured
 from broker.network.turns import CpuMeter
+from chronik._base.correlation import correlated
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol.errors import ProtocolError
 from chronik._kafka.protocol.headers import decode_request_header
@@ -174,7 +175,8 @@ class Dispatcher:
     async def supervise(self, request: Request, coroutine: Coroutine[Any, Any, None]) -> None:
         """Await the handler's coroutine. An exception becomes the response."""
         try:
-            await measured(coroutine, self._now_ns, partial(self._step_ended, request))
+            with correlated(request.log_id()):
+                await measured(coroutine, self._now_ns, partial(self._step_ended, request))
             if not request.done:
                 self.fail(request, RuntimeError("the handler returned without a response"))
         except asyncio.CancelledError:
@@ -209,14 +211,16 @@ class Dispatcher:
     def _malformed(self, request: Request, error: Exception) -> None:
         self._stats.errors += 1
         request.route.stats.errors += 1
-        self.warn(f"malformed {request.route.name} v{request.api_version} request from {request.connection.peer}: {error}")
+        with correlated(request.log_id()):
+            self.warn(f"malformed {request.route.name} v{request.api_version} request from {request.connection.peer}: {error}")
         self._respond_with_error(request, ErrorCode.INVALID_REQUEST)
 
     def fail(self, request: Request, error: Exception) -> None:
         """Unexpected error: log the traceback, respond with UNKNOWN_SERVER_ERROR, release what the request holds."""
         self._stats.errors += 1
         request.route.stats.errors += 1
-        log.error("unexpected error in %s v%d from %s", request.route.name, request.api_version, request.connection.peer, exc_info=error)
+        with correlated(request.log_id()):
+            log.error("unexpected error in %s v%d from %s", request.route.name, request.api_version, request.connection.peer, exc_info=error)
         self._respond_with_error(request, ErrorCode.UNKNOWN_SERVER_ERROR)
 
     def _respond_with_error(self, request: Request, code: ErrorCode, message: str = "") -> None:

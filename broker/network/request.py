@@ -188,6 +188,10 @@ class Request:
         """Size that a coordinator counts while the request waits there. A part of a large request has no header, but keeps its client id."""
         return self.size + len(self.client_id or "")
 
+    def log_id(self) -> str:
+        """The correlation id for the log: the client's address, and its own number for this request."""
+        return f"{self.connection.peer}#{self.correlation_id}"
+
     def reply(self, body: bytes) -> None:
         """Send the response `body`, without header."""
         self.reply_parts((body,), len(body), True)

@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterable, Sequence, Sized
+from collections.abc import Callable, Sequence, Sized
 from functools import partial
 
 from broker.io.steps import Steps, run_steps
 from chronik._base.errors import WalError
 from raft.api import Clock
-from raft.core.core import Role
-from raft.core.replica_id import node_of
-from raft.driver import Driver
-from raft.group import RaftGroup
-from wal.entry import GroupId
-
-log = logging.getLogger("chronik_cluster")
 
 INTERVAL_MS = 500
 RETRY_MS = 60_000
@@ -23,7 +15,6 @@ STARVED_MS = 3_000
 """A round waits this long, once, while the node needs its little CPU time to hand over its leaderships."""
 REPLICAS_PER_INTERVAL = 2_000
 """With more replicas the jobs run less often, because some of them look at all replicas. This keeps the CPU usage of an idle node low."""
-LAG_WARNING_ENTRIES = 10_000
 
 Job = Callable[[int], Steps[None] | None]
 """Called with the time in ms. A job for many partitions returns its steps."""
@@ -96,32 +87,3 @@ class Housekeeping:
         except Exception as error:  # noqa: BLE001 - see `report`
             self._resting[position] = now + RETRY_MS
             self._clock.call_soon(partial(report, error))
-
-
-class LagWarnings:
-    """Logs a warning, once, when a follower is LAG_WARNING_ENTRIES behind its leader."""
-
-    __slots__ = ("_driver", "_warned")
-
-    def __init__(self, driver: Driver) -> None:
-        self._driver = driver
-        self._warned: dict[GroupId, set[int]] = {}  # replicas that were logged
-
-    def run(self, groups: Iterable[RaftGroup]) -> None:
-        """Check those groups that this node leads."""
-        if self._warned:
-            self._warned = {group_id: replicas for group_id, replicas in self._warned.items() if group_id in self._driver.groups}
-        for group in groups:
-            before = self._warned.pop(group.group_id, set())
-            if group.core.role != Role.LEADER:
-                continue
-            last, limit = group.log.last_index, LAG_WARNING_ENTRIES // 2 if before else LAG_WARNING_ENTRIES
-            behind = [
-                (replica, last - progress.match_index) for replica, progress in group.core.progress.items() if last - progress.match_index >= limit
-            ]
-            for replica, entries in behind:
-                if entries >= LAG_WARNING_ENTRIES and replica not in before:
-                    log.warning("Follower node %d is %d entries behind leader (%s)", node_of(replica), entries, group.name)
-            warned = {replica for replica, entries in behind if entries >= LAG_WARNING_ENTRIES or replica in before}
-            if warned:
-                self._warned[group.group_id] = warned

@@ -21,9 +21,11 @@ from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.metadata.planning.reconciler import plan_partition
+from broker.metadata.tasks import running_task
 from broker.replicas.group_views import alive_nodes, view_of
 from broker.replicas.leadership import Leadership
 from broker.replicas.table import Replicas
+from chronik._base.correlation import correlated, id_of_task
 from chronik._kafka.errors import KafkaError
 from raft.core.membership import Membership
 from raft.group import RaftGroup
@@ -122,8 +124,9 @@ class Reassignments:
 
     async def _settle(self, topic: TopicImage, partition: PartitionImage) -> None:
         try:
-            await self._controller.settle_reassignment(topic.topic_id, partition.partition, partition.replicas)
-            log.info("%s-%d: reassignment complete, replicas %s", topic.name, partition.partition, list(partition.replicas))
+            with correlated(_id_of_move(self._image(), topic, partition)):
+                await self._controller.settle_reassignment(topic.topic_id, partition.partition, partition.replicas)
+                log.info("%s-%d: reassignment complete, replicas %s", topic.name, partition.partition, list(partition.replicas))
         except KafkaError as error:
             log.debug("%s-%d: reporting the end of the reassignment failed, retrying: %s", topic.name, partition.partition, error)
 
@@ -174,3 +177,11 @@ class Reassignments:
             await self._controller.confirm_removals([group_id])
         except KafkaError as error:
             log.debug("reporting the removal of a replica failed, retrying: %s", error)
+
+
+def _id_of_move(image: MetadataImage, topic: TopicImage, partition: PartitionImage) -> str:
+    """The correlation id of the task that moves a partition; "" if none does."""
+    task = running_task(image)
+    if task is not None and any(move.partition == partition.partition and move.topic_id == topic.topic_id for move in task.moves):
+        return id_of_task(task.task_id)
+    return ""

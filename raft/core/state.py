@@ -15,6 +15,7 @@ from raft.core.log_view import LogView
 from raft.core.membership import Membership, decode
 from raft.core.message import Message, MessageType
 from raft.core.progress import REPLICATE, Progress
+from raft.core.replica_id import node_of
 
 VOTE_RESPONSE = MessageType.VOTE_RESPONSE
 
@@ -186,7 +187,10 @@ class CoreState:
         if self.role == FOLLOWER and self.leader == leader:
             return
         if self.role == LEADER or self.leader not in (0, leader):
-            raise InvariantError(f"replicas {self.leader or self.replica} and {leader} both lead term {self.term}: a replica has lost its vote")
+            known = self.leader or self.replica
+            claim = f"node {node_of(leader)} claims to be leader, but node {node_of(known)} is already leader"
+            cause = f"replicas {known} and {leader} both lead term {self.term}: a replica has lost its vote"
+            raise InvariantError(f"Raft election conflict: {claim}; {cause}")
         self.become_follower(self.term, leader)
 
     # Commit

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from chronik._base.correlation import correlated, current_id, usable_id
 from raft.core.cluster_id import is_recovery_of
 from raft.transport.channels import open_channel
 from raft.transport.login import ChannelLogin
@@ -93,6 +94,12 @@ class CallServer:
         except ValueError as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
             return b""
+        with correlated(usable_id(request.correlation_id)):
+            return await self._answer(classes, request)
+
+    async def _answer(self, classes: Any, request: Any) -> bytes:
+        if current_id():  # not the periodic calls
+            logger.debug("Node %d calls %s", request.sender, request.method)
         identity = self._registry.identity
         answer = classes.CallResponse(node_id=identity.node, cluster_id=identity.cluster_id)
         try:
@@ -128,7 +135,12 @@ class CallClient:
         classes = await cluster_classes()
         identity = self._registry.identity
         request = classes.CallRequest(
-            method=method, sender=identity.node, cluster_id=identity.cluster_id, incarnation=identity.incarnation, payload=payload
+            method=method,
+            sender=identity.node,
+            cluster_id=identity.cluster_id,
+            incarnation=identity.incarnation,
+            correlation_id=current_id(),
+            payload=payload,
         ).SerializeToString()
         opened = await self._channel(address)
         channel, login, _ = opened

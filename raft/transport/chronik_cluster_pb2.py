@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$raft/transport/chronik_cluster.proto\x12\x0f\x63hronik.cluster\"g\n\x0b\x43\x61llRequest\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x0e\n\x06sender\x18\x02 \x01(\r\x12\x12\n\ncluster_id\x18\x03 \x01(\x0c\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\"g\n\x0c\x43\x61llResponse\x12\x12\n\nerror_code\x18\x01 \x01(\x05\x12\r\n\x05\x65rror\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\r\x12\x12\n\ncluster_id\x18\x04 \x01(\x0c\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\x32U\n\x0e\x43lusterService\x12\x43\n\x04\x43\x61ll\x12\x1c.chronik.cluster.CallRequest\x1a\x1d.chronik.cluster.CallResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n$raft/transport/chronik_cluster.proto\x12\x0f\x63hronik.cluster\"\x7f\n\x0b\x43\x61llRequest\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x0e\n\x06sender\x18\x02 \x01(\r\x12\x12\n\ncluster_id\x18\x03 \x01(\x0c\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\x16\n\x0e\x63orrelation_id\x18\x05 \x01(\t\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\"g\n\x0c\x43\x61llResponse\x12\x12\n\nerror_code\x18\x01 \x01(\x05\x12\r\n\x05\x65rror\x18\x02 \x01(\t\x12\x0f\n\x07node_id\x18\x03 \x01(\r\x12\x12\n\ncluster_id\x18\x04 \x01(\x0c\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\x32U\n\x0e\x43lusterService\x12\x43\n\x04\x43\x61ll\x12\x1c.chronik.cluster.CallRequest\x1a\x1d.chronik.cluster.CallResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,9 +32,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'raft.transport.chronik_clus
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CALLREQUEST']._serialized_start=57
-  _globals['_CALLREQUEST']._serialized_end=160
-  _globals['_CALLRESPONSE']._serialized_start=162
-  _globals['_CALLRESPONSE']._serialized_end=265
-  _globals['_CLUSTERSERVICE']._serialized_start=267
-  _globals['_CLUSTERSERVICE']._serialized_end=352
+  _globals['_CALLREQUEST']._serialized_end=184
+  _globals['_CALLRESPONSE']._serialized_start=186
+  _globals['_CALLRESPONSE']._serialized_end=289
+  _globals['_CLUSTERSERVICE']._serialized_start=291
+  _globals['_CLUSTERSERVICE']._serialized_end=376
 # @@protoc_insertion_point(module_scope)

@@ -8,6 +8,7 @@ This module is the package's link to asyncio: it waits for futures that the stat
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
@@ -46,9 +47,12 @@ from broker.metadata.operations.operations import (
 from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from broker.metadata.operations.topics import creation_steps
 from broker.metadata.records import CredentialChanged
+from chronik._base.correlation import current_id
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.acls import Acl, AclFilter
 from raft.api import Clock
+
+log = logging.getLogger("chronik_cluster")
 
 METHOD_SUBMIT = "meta.submit"
 ANONYMOUS = "User:ANONYMOUS"
@@ -312,12 +316,17 @@ class Controller:
         pending = PendingOperation(
             request.operation, lambda result, version: answer(SubmitResponse(result, version)), request.request_id, request.principal
         )
+        version_before = self._machine.image.version
         self._machine.submit(pending)
         self._clock.call_later(max(deadline_ms - self._clock.now_ms(), timeout_ms // 2), lambda: answer(_NO_ANSWER))
         try:
-            return await future
+            response = await future
         finally:
             pending.cancelled = True  # a timed-out operation that is still queued must not run
+        has_changed = response.version > version_before and not response.result.error
+        if has_changed and current_id():
+            log.info("%s is applied to the metadata, at index %d", type(request.operation).__name__, response.version)
+        return response
 
     async def handle_submit(self, payload: bytes, timeout_ms: int) -> bytes:
         """Serve METHOD_SUBMIT. A payload of an unknown format, from a node of another version, returns INVALID_REQUEST."""

@@ -6,6 +6,7 @@ Each method returns JSON types, or raises `Refused`.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from statistics import median_low
 from typing import Any
@@ -25,10 +26,13 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import TaskState
 from broker.node.parts.refused import Refused
 from broker.replicas.loads import Loads
+from chronik._base.correlation import id_of_task
 from chronik._base.place import advice_for
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import NO_NODE
 from wal.entry import META_GROUP
+
+log = logging.getLogger("chronik_cluster")
 
 Json = Mapping[str, Any]
 
@@ -168,6 +172,7 @@ class Movement:
             result = await self._base.controller.submit(operation, CHANGE_TIMEOUT_MS)
         except KafkaError as error:
             raise refusal(error) from error
+        log.info("Task %d has begun; its correlation id is %s", result.value, id_of_task(result.value))
         return self.task(str(result.value))
 
     async def _move(

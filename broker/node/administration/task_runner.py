@@ -35,6 +35,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.replicas.group_views import alive_nodes, view_of
+from chronik._base.correlation import correlated, id_of_task
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import node_of
 from wal.entry import META_GROUP
@@ -78,6 +79,10 @@ class TaskRunner:
             self._advancing.maybe_start(partial(self._advance, image, task))
 
     async def _advance(self, image: MetadataImage, task: TaskImage) -> None:
+        with correlated(id_of_task(task.task_id)):
+            await self._take_step(image, task)
+
+    async def _take_step(self, image: MetadataImage, task: TaskImage) -> None:
         """Take the next step of a task. Errors are noted, and the step is repeated."""
         try:
             note = await (self._restart_next(task) if task.kind == RESTART else self._move_next(image, task))

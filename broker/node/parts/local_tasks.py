@@ -17,6 +17,7 @@ import msgspec
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, RUNNING
 from broker.node.parts.base import NodeBase
 from broker.node.parts.refused import Refused
+from chronik._base.correlation import correlated, id_of_task
 
 log = logging.getLogger("chronik_cluster")
 
@@ -53,6 +54,11 @@ Work = Callable[[TaskState], Coroutine[Any, Any, str]]
 """Updates `done` and `total`, and returns the last message. Raises Refused or OSError if it fails."""
 
 
+async def _correlated_work(work: Work, state: TaskState) -> str:
+    with correlated(id_of_task(state.id)):
+        return await work(state)
+
+
 class LocalTasks:
     """`states`: by id, the oldest first. Invariant: at most one task with the same `what` runs."""
 
@@ -70,11 +76,16 @@ class LocalTasks:
         self._count += 1
         id_ = f"{base.node_id}.{base.incarnation & 0xFFFFFFFF}.{self._count}"
         state = self.states[id_] = TaskState(id_, what, unit, base.wall_time_ms(), node_id=base.node_id)
-        self._running[id_] = asyncio.ensure_future(work(state))
+        log.info("Task %s has begun; its correlation id is %s", id_, id_of_task(id_))
+        self._running[id_] = asyncio.ensure_future(_correlated_work(work, state))
         self._running[id_].add_done_callback(partial(self._ended, state))
         return state
 
     def _ended(self, state: TaskState, task: asyncio.Task[str]) -> None:
+        with correlated(id_of_task(state.id)):
+            self._note_end(state, task)
+
+    def _note_end(self, state: TaskState, task: asyncio.Task[str]) -> None:
         if task.cancelled():
             state.state = CANCELLED
         elif (error := task.exception()) is None:

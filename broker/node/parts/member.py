@@ -47,7 +47,8 @@ from broker.replicas.ends import PartitionEnds
 from broker.replicas.expiry import ProducerSweep
 from broker.replicas.full_disk import METHOD_HAS_ROOM, FullDisk
 from broker.replicas.group_views import alive_nodes
-from broker.replicas.housekeeping import Housekeeping, Job, LagWarnings
+from broker.replicas.housekeeping import Housekeeping, Job
+from broker.replicas.lag_log import LagTimes, LagWarnings
 from broker.replicas.large_batches import LargeBatches, space_error
 from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
 from broker.replicas.limping import METHOD_LIMPING, Limping
@@ -136,6 +137,7 @@ class Member:
             base.leaders, lambda: alive_nodes(self.driver), lambda: frozenset(self.driver.peers), base.links, base.tasks
         )
         self._lag_warnings = LagWarnings(self.driver)
+        self._lag_times = LagTimes(self.driver)
         self.attention = Attention(self.driver, base.image, self._is_at_rest)
         self.copying = Copying(self.driver)
         self._agreement = Agreement(self.driver, base.links, base.tasks, self._holders)
@@ -388,6 +390,7 @@ class Member:
     def _look_at(self, groups: Sequence[RaftGroup]) -> None:
         self.replicas.sweep_isr(groups)
         self._lag_warnings.run(groups)
+        self._lag_times.run(groups, self._base.clock.now_ms(), int_setting(self._base.settings, "replica.lag.time.max.ms"))
         self._reassignments.lead(groups)
         self._throttling.update_listed(groups)  # directly after new replicas were added
         self._producer_sweep.note_active(groups)

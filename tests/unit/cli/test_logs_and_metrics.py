@@ -1,5 +1,6 @@
 """Format and levels of log lines, histograms, and allocator settings."""
 
+import asyncio
 import io
 import json
 import logging
@@ -14,6 +15,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from broker.io import allocator
+from broker.io.tasks import Tasks
+from chronik._base.correlation import correlated
 from cli import logs
 from cli.config import load
 from wal.metrics import Histogram
@@ -215,3 +218,37 @@ def test_a_node_checks_for_surplus_memory_again_and_again():
     assert [seconds for seconds, _ in calls] == [allocator.CHECK_INTERVAL_S] * 4
     allocator.return_surplus({"CHRONIK_ALLOCATOR": "default"}, lambda *_: calls.append(()))
     assert len(calls) == 4
+
+
+def test_a_line_ends_with_its_correlation_id(configured):
+    stream = configured()
+    with correlated("task-7"):
+        logs.logger(logs.SERVER).info("inside")
+    logs.logger(logs.SERVER).info("outside")
+    assert stream.getvalue().splitlines() == ["[INFO] inside [correlation_id=task-7]", "[INFO] outside"]
+
+
+async def test_a_correlation_id_does_not_leak_into_other_work(configured):
+    stream = configured(style="json")
+    log, later = logs.logger(logs.SERVER), asyncio.Event()
+
+    async def say(text, after=None):
+        if after is not None:
+            await after.wait()
+        log.info(text)
+
+    with correlated("mine"):
+        asyncio.get_running_loop().call_soon(log.info, "a timer that it has started")
+        Tasks(pytest.fail).spawn(say("background work"))
+        outliving = asyncio.create_task(say("a task that outlives it", later))
+        await asyncio.gather(say("a part of it"))
+        await say("itself")
+    later.set()
+    await outliving
+    assert {line["message"]: line.get("correlation_id") for line in map(json.loads, stream.getvalue().splitlines())} == {
+        "itself": "mine",
+        "a part of it": "mine",
+        "a timer that it has started": None,
+        "background work": None,
+        "a task that outlives it": None,
+    }

@@ -8,6 +8,7 @@ import pytest
 
 from broker.handlers.offset_commit import MOVE_WAIT_MS
 from broker.memory import MemoryBudget
+from broker.serving.commit_failures import KNOWN_MAX, QUIET_MS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_groups import DescribeGroupsRequest, DescribeGroupsResponse
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
@@ -102,6 +103,34 @@ async def test_the_waits_of_a_connection_do_not_add_up(groups: GroupWorld, clien
 def test_another_broker_coordinates_the_group(groups: GroupWorld, client: Client) -> None:
     groups.log.leads = False
     assert commit(client) == ErrorCode.NOT_COORDINATOR
+
+
+def failures(caplog):
+    return [text.partition(" (")[0].partition(";")[0] for text in caplog.messages if text.startswith("OffsetCommit failed")]
+
+
+async def test_a_failed_commit_is_logged_when_the_group_begins_to_get_that_error(groups, client, caplog):
+    send_commit(client, 1)
+    assert await errors_within(groups, client, 50) == [0] and failures(caplog) == []
+    for _ in range(3):
+        assert commit(client, generation=7) == ErrorCode.UNKNOWN_MEMBER_ID
+    groups.log.serves = False
+    send_commit(client, 2)
+    assert await errors_within(groups, client, MOVE_WAIT_MS + 500) == [ErrorCode.COORDINATOR_LOAD_IN_PROGRESS]
+    groups.log.leads = False
+    for pause_ms in (0, QUIET_MS - 1, QUIET_MS - 1, QUIET_MS):
+        groups.clock.advance(pause_ms)
+        assert commit(client) == ErrorCode.NOT_COORDINATOR
+    codes = ["UNKNOWN_MEMBER_ID", "COORDINATOR_LOAD_IN_PROGRESS", "NOT_COORDINATOR", "NOT_COORDINATOR"]
+    assert failures(caplog) == [f"OffsetCommit failed: {code} for group 'g'" for code in codes]
+
+
+def test_failed_commits_of_many_groups_do_not_fill_the_log(groups, client, caplog):
+    groups.log.leads = False
+    for number in [*range(3 * KNOWN_MAX)] * 2:
+        client.call(OffsetCommitRequest(group_id=f"group-{number}"), OffsetCommitResponse, 8)
+    assert len(failures(caplog)) == KNOWN_MAX
+    assert caplog.text.count("further ones are not logged") == 1
 
 
 def test_offsets_of_new_groups_are_refused_when_those_of_all_groups_take_too_much_memory(groups: GroupWorld, client: Client) -> None:

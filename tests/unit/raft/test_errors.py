@@ -39,6 +39,17 @@ def test_a_message_of_an_old_term(stage: Stage, caplog: pytest.LogCaptureFixture
     assert [text for text in caplog.messages if "term mismatch" in text] == ["t-0: term mismatch: local=42, remote=41 (a message of node 3)"]
 
 
+def test_a_leader_that_has_missed_an_election_is_logged_once(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
+    stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 42), beat=1)
+    stage.receive(2, Message(MessageType.HEARTBEAT, 2, 1, 40), beat=2)  # a late message of the same leader
+    stage.receive(3, Message(MessageType.VOTE, 3, 1, 41), beat=1)
+    assert "conflict" not in caplog.text
+    for beat in (2, 3, 4):
+        stage.receive(3, Message(MessageType.HEARTBEAT, 3, 1, 41), beat=beat)
+    (line,) = [text for text in caplog.messages if "conflict" in text]
+    assert line.startswith("t-0: Raft election conflict: node 3 claims to be leader, but node 2 is already leader; term 42 has replaced term 41")
+
+
 def test_a_snapshot_that_is_older_than_the_log(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
     stage.machine.install = lambda index, data: None  # type: ignore[attr-defined]
     assert stage.group.install_snapshot(999, 1, encode(simple([1, 2, 3])), 999, b"")

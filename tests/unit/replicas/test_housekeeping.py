@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from broker.io.steps import TURN, Steps
-from broker.replicas.housekeeping import INTERVAL_MS, LAG_WARNING_ENTRIES, RETRY_MS, STARVED_MS, Housekeeping, LagWarnings
+from broker.replicas.housekeeping import INTERVAL_MS, RETRY_MS, STARVED_MS, Housekeeping
+from broker.replicas.lag_log import LAG_WARNING_ENTRIES, LagTimes, LagWarnings
 from chronik._base.errors import InvariantError
 from raft.core.core import Role
 from tests.clock import ManualClock
@@ -101,6 +102,47 @@ def test_a_follower_that_is_far_behind_is_named_once(caplog: pytest.LogCaptureFi
         progress.match_index = behind
         warnings.run([group])
     assert caplog.messages == ["Follower node 2 is 10000 entries behind leader (orders-0)"] * 2
+
+
+def led_group(name):
+    follower, learner = SimpleNamespace(replica=2, match_index=0), SimpleNamespace(replica=3, match_index=0)
+    core = SimpleNamespace(role=Role.LEADER, peers=[follower, learner], membership=SimpleNamespace(voters={1, 2}))
+    return SimpleNamespace(core=core, log=SimpleNamespace(last_index=5), group_id=name.encode(), name=name, follower=follower)
+
+
+def test_a_follower_that_is_always_a_little_behind_does_not_lag(caplog):
+    group = led_group("orders-0")
+    times = LagTimes(SimpleNamespace(groups={group.group_id: group}))
+    for now_ms in range(0, 200_000, 10_000):
+        group.follower.match_index = group.log.last_index
+        group.log.last_index += 100
+        times.run([group], now_ms, 30_000)
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("end", ["catches up", "leader changes", "topic is deleted"])
+def test_a_lag_beyond_the_threshold_is_logged_once_for_a_node(caplog, end):
+    caplog.set_level("INFO")
+    first, second = groups = [led_group("orders-0"), led_group("orders-1")]
+    driver = SimpleNamespace(groups={group.group_id: group for group in groups})
+    times = LagTimes(driver)
+    for now_ms in (0, 60_000):
+        times.run(groups, now_ms, 60_000)
+    assert caplog.messages == []
+    for now_ms in (60_001, 70_000):
+        times.run(groups, now_ms, 60_000)
+    first.follower.match_index = 5
+    times.run([first], 80_000, 60_000)
+    (line,) = caplog.messages
+    assert line.startswith("Replication lag exceeds threshold (60 seconds): node 2 lacks older entries of orders-0")
+    if end == "catches up":
+        second.follower.match_index = 5
+    elif end == "leader changes":
+        second.core.role = Role.FOLLOWER
+    else:
+        del driver.groups[second.group_id]
+    times.run(list(driver.groups.values()), 90_000, 60_000)
+    assert caplog.messages[1:] == ["Node 2 no longer lags in the groups that this node leads"]
 
 
 def test_the_event_loop_runs_between_the_steps_of_a_job() -> None:

@@ -93,7 +93,7 @@ def test_5_2_two_leaders_in_one_term_stop_the_node() -> None:
     cluster = elected()
     with pytest.raises(Exception, match="both lead term 1"):
         cluster.core(1).step(append(1, 0, 0, []), False)
-    with pytest.raises(Exception, match="both lead term 1"):
+    with pytest.raises(Exception, match="Raft election conflict: node 3 claims to be leader, but node 1 is already leader"):
         cluster.core(2).step(Message(MessageType.HEARTBEAT, 3, 2, 1), False)
 
 
