@@ -136,7 +136,7 @@ class MarkerSender:
     def _targets(self, delivery: _Delivery) -> list[_Target]:
         """The groups of this name that still lack the marker, that of the existing topic before those of deleted ones.
 
-        Replaced topics come first: a restore may still have to copy the marker from there.
+        A replaced topic comes first while a restore copies its records, and so may have to copy the marker.
         """
         job, (topic, partition) = delivery
         image = self._parts.image()
@@ -150,7 +150,7 @@ class MarkerSender:
             until_ms = renamed.former_names.get(topic)
             was_open = until_ms is not None and job.transaction.started_ms <= until_ms + CLOCK_SKEW_MS
             if was_open and renamed.name != topic and 0 <= partition < len(renamed.partitions):
-                found.insert(0, _Target(renamed.partitions[partition].group_id))
+                found.insert(0 if renamed.being_copied else len(found), _Target(renamed.partitions[partition].group_id))
         return [one for one in found if one.group not in job.served and (one.required or self._parts.leaders.leader_of(one.group)[0] >= 0)]
 
     def _renamed_topics(self, image: MetadataImage) -> list[TopicImage]:

@@ -151,18 +151,17 @@ class ReplacedTopics:
 
     async def _serve_read(self, question: tuple[bytes, int]) -> Chunk:
         group, offset = question
-        while True:
-            partition = self._led(group)
-            if offset < partition.log_start_offset:
-                return Chunk(b"", _ends_of(partition))
-            if offset >= partition.high_watermark:
-                _check_at_rest(partition)
-                return Chunk(b"", _ends_of(partition))
-            result: ReadResult = await called_back(partial(partition.read, offset, CHUNK_BYTES, -1, False, True))
-            if result.size:
-                return Chunk(b"".join(result.chunks), _ends_of(partition))
-            if result.error is not SLOW:
-                raise KafkaError(result.error, f"{partition.topic}-{partition.index} cannot be read at offset {offset}: {result.error.name}")
+        partition = self._led(group)
+        if offset < partition.log_start_offset:
+            return Chunk(b"", _ends_of(partition))
+        if offset >= partition.high_watermark:
+            _check_at_rest(partition)
+            return Chunk(b"", _ends_of(partition))
+        result: ReadResult = await called_back(partial(partition.read, offset, CHUNK_BYTES, -1, False, True))
+        if not result.size:
+            reason = "the bucket is slow" if result.error is SLOW else result.error.name
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{partition.topic}-{partition.index} cannot be read at offset {offset}: {reason}")
+        return Chunk(b"".join(result.chunks), _ends_of(partition))
 
     async def _serve_writers(self, group: bytes) -> list[Writer]:
         producers = self._led(group).producers

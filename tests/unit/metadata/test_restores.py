@@ -7,7 +7,7 @@ import pytest
 from broker.metadata import records as r
 from broker.metadata.builder import ImageBuilder, image_records
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
+from broker.metadata.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.operations import (
     CancelTask,
@@ -200,3 +200,29 @@ def test_a_replaced_topic_stays_if_another_has_taken_its_name():
 def test_what_a_replacement_refuses(level, keep_as, text):
     with pytest.raises(KafkaError, match=text):
         replacing(level, keep_as)
+
+
+def keeping(level=RELEASE_0_6, topic_id=OLD, partitions=1):
+    draft = new_draft(level)
+    CreateTopics((NewTopic("orders", 1, 1, topic_id=OLD),)).execute(draft)
+    later = r.Later(topic_id, (r.Seam(5, 5, True, 0),) * partitions)
+    restoration = r.Restoration(RESTORED, OLD, 7, 1_000, 5, later=later)
+    StartRestore(NewTopic("orders", partitions, 1, topic_id=RESTORED), restoration, "restore orders", 2_000, keep_as="kept").execute(draft)
+    return draft
+
+
+@pytest.mark.parametrize(("end", "name"), [(EndTask(1, DONE, 3_000), "kept"), (CancelTask(1, 3_000), "orders")])
+def test_a_topic_cannot_be_deleted_while_its_later_records_are_copied(end, name):
+    draft = keeping()
+    assert built(list(image_records(draft.image))).topics["kept"].being_copied
+    assert "A restore is copying" in DeleteTopics((TopicKey("kept"),)).execute(draft).items[0].message
+    end.execute(draft)
+    assert not DeleteTopics((TopicKey(name),)).execute(draft).items[0].error
+
+
+@pytest.mark.parametrize(
+    ("changed", "text"), [({"level": RELEASE_0_5}, "upgrade finalize"), ({"topic_id": b"x" * 16}, "just now"), ({"partitions": 2}, "just now")]
+)
+def test_later_records_are_kept_only_after_finalize_and_of_the_topic_that_was_planned_for(changed, text):
+    with pytest.raises(KafkaError, match=text):
+        keeping(**changed)

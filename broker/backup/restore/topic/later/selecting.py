@@ -92,7 +92,8 @@ def _rest_of(view: memoryview, batch: Batch, selection: Selection) -> memoryview
         return _aborted(whole) if batch.attributes & CONTROL_BIT else None
     span = range(0) if batch.attributes & TRANSACTIONAL_BIT else selection.span
     _, _, _, _, newest_ms, *_ = next(stored_batches((whole,)))
-    may_be_in_span = bool(span) and newest_ms >= span.start
+    is_unset = newest_ms <= 0  # some clients date only the records
+    may_be_in_span = bool(span) and (newest_ms >= span.start or is_unset)
     if batch.base_offset >= selection.start_offset and not may_be_in_span:
         return whole
     try:
