@@ -53,3 +53,10 @@ def test_a_restore_commits_decided_transactions_waits_for_disk_and_bucket_and_na
 def test_random_replacements_and_restores_of_positions_match_the_model(seed):
     counts = run_seed(seed, "replacements").counts
     assert [name for name in ("replaced", "replacement_cancelled", "restored_after_deletion", "group_restored", "killed") if not counts[name]] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+def test_transactions_stay_whole_when_later_records_are_kept(seed):
+    counts = run_seed(seed, "later").counts
+    assert [name for name in ("kept_all", "skipped_span", "killed") if not counts[name]] == []

@@ -27,6 +27,7 @@ from tests.simulation.queues.order import OrderedCluster
 from tests.simulation.queues.thinning import ThinnedCluster, TieredJobs
 from tests.simulation.remote.backup import Backup
 from tests.simulation.remote.history import History
+from tests.simulation.remote.later_records import LaterRecords
 from tests.simulation.remote.replacements import Replacements
 from tests.simulation.remote.tiering import Tiering
 from tests.simulation.remote.topic_restores import TopicRestores
@@ -67,6 +68,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "history": History,
     "restores": TopicRestores,
     "replacements": Replacements,
+    "later": LaterRecords,
 }
 
 

@@ -51,7 +51,7 @@ class LedgerJob:
 
     def _requests(self):
         """Yields (topic, partition, request) for the leader of that partition, and receives the response."""
-        scheduler, topic_id = self.cluster.scheduler, self._topics[LEDGER].topic_id
+        scheduler = self.cluster.scheduler
         own = yield TRANSACTIONS_TOPIC, 0, InitProducerIdRequest(transactional_id=self.name, transaction_timeout_ms=60_000)
         while not own.error_code:
             if self.finishing:
@@ -62,12 +62,12 @@ class LedgerJob:
             record = Record(0, WALL_MS + scheduler.now_us // 1000, None, b"%d:%d" % (self.number, self.count))
             for partition in range(PARTITIONS):
                 batch = build_batch([record], producer=(own.producer_id, own.producer_epoch, 0), attributes=TRANSACTIONAL_BIT)
-                data = TopicProduceData(topic_id=topic_id, partition_data=[PartitionProduceData(index=partition, records=batch)])
+                data = TopicProduceData(topic_id=self._topics[LEDGER].topic_id, partition_data=[PartitionProduceData(index=partition, records=batch)])
                 answer = yield LEDGER, partition, ProduceRequest(transactional_id=self.name, acks=-1, timeout_ms=2_000, topic_data=[data])
                 if answer.responses[0].partition_responses[0].error_code:
                     return
             offset = TxnOffsetCommitRequestPartition(partition_index=self.number, committed_offset=self.count)
-            offsets = [TxnOffsetCommitRequestTopic(topic_id=topic_id, partitions=[offset])]
+            offsets = [TxnOffsetCommitRequestTopic(topic_id=self._topics[LEDGER].topic_id, partitions=[offset])]
             answer = yield GROUPS_TOPIC, 0, TxnOffsetCommitRequest(**producer, group_id=GROUP, topics=offsets)
             if answer.topics[0].partitions[0].error_code:
                 return
@@ -77,6 +77,10 @@ class LedgerJob:
             if commit and not own.error_code:
                 self.committed[self.count] = WALL_MS + scheduler.now_us // 1000
             self.aborted += not commit and not own.error_code
+
+    def follow(self, topics):
+        """Write to the topic that has the name now."""
+        self._topics = topics
 
     def finish(self):
         """Stop when no transaction is open."""
