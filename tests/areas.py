@@ -13,7 +13,7 @@ PATTERNS = {
     "commands": r"cli/|ctl|command|_pages?\b|tutorial",
     "fixture": r"^testing/",
     "packaging": r"^packaging/|compiled|interpreted|other_systems",
-    "backup": r"backup|restore|bucket|tier|undo",
+    "backup": r"backup|restore|bucket|tier|undo|keep_later|later_records|test_operator\.py",
     "upgrades": r"^releases/|upgrade|two_versions|finalize",
     "simulator": r"^simulation/|^property/",
 }

@@ -103,6 +103,21 @@ def test_a_span_is_left_out_by_the_times_of_records_and_of_commits(cluster):
     assert values(cluster, "sales")[-2:] == [b"after", b"goes on"]
 
 
+@pytest.mark.parametrize("way", ["skipped", "dropped"])
+def test_a_second_replacement_undoes_the_first(cluster, way):
+    create(cluster, way, {})
+    producer = producer_of(cluster)
+    write(producer, way, [b"saved"])
+    first_ms = save(cluster)
+    write(producer, way, [b"good after all"])
+    second_ms = save(cluster)
+    restore(cluster, f"{way} {KEEP} --skip-from {first_ms} --yes" if way == "skipped" else f"{way} --replace --at {first_ms} --yes")
+    write(producer, way, [b"since"])
+    assert values(cluster, way) == [b"saved", b"since"]
+    restore(cluster, f"{way} {KEEP} --at {second_ms} --yes")
+    assert values(cluster, way) == [b"saved", b"good after all", b"since"]
+
+
 def test_each_key_ends_with_its_newest_value_or_tombstone(cluster):
     create(cluster, "accounts", {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"})
     producer = producer_of(cluster)

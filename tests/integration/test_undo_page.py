@@ -27,7 +27,7 @@ class Shop:
         self.registry = registry
         self.orders = []
         self.billed = set()
-        self.saved_ms = 0
+        self.saved_ms = self.stopped_ms = 0
         self.consumer = None
         (folder / "order.avsc").write_text(json.dumps(SCHEMA))
         self.ctl("topic create orders --partitions 1 --config segment.ms=100")
@@ -101,6 +101,13 @@ class Shop:
     def write_garbage(self):
         self.save()
         self.write(["garbage"] * 20)
+        self.stopped_ms = int(time.time() * 1000) + 1
+        wait_until("a later time", lambda: time.time() * 1000 > self.stopped_ms + 1)
+        self.order()
+
+    def works_without_replaced(self):
+        self.works()
+        self.ctl("topic delete orders-replaced --yes")
 
     def reset(self):
         self.save()
@@ -136,6 +143,7 @@ class UndoRunner(Runner):
             "a subject is deleted for good": shop.delete_subject,
             "all disks are lost": shop.lose_disks,
             "the application works": shop.works,
+            "the application works, and the replaced topic is deleted": shop.works_without_replaced,
         }
         super().__init__(shop.cluster, folder, {name: lambda _, act=act: act() for name, act in mistakes.items()}, rewrite)
         self._shop = shop
@@ -145,7 +153,8 @@ class UndoRunner(Runner):
         return super()._environment() | {"CHRONIKCTL_REGISTRY": self._shop.registry, "TZ": "UTC"}
 
     def _as_run(self, command):
-        command = re.sub(r"2026-03-02T[\d:.]+", str(self._shop.saved_ms), super()._as_run(command))
+        command = super()._as_run(command).replace("2026-03-02T09:45", str(self._shop.stopped_ms))
+        command = re.sub(r"2026-03-02T[\d:.]+", str(self._shop.saved_ms), command)
         login = f"CHRONIKCTL_USER=admin CHRONIKCTL_PASSWORD={shlex.quote(PASSWORD)} " if "--subject" in command else ""  # as from a context
         return f"{login}{command} --yes" if command.startswith("kraft-ctl backup restore") else command
 
