@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
 from difflib import get_close_matches
+from functools import partial
 from os import PathLike
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
@@ -85,6 +86,7 @@ def run(
     """Called directly by the function that the user has called."""
     _check_extra()
     from chronik._sql.engine import Engine
+    from chronik._sql.names import split_statements
     from chronik._sql.relation import as_result
 
     engine = Engine(source, window, patience_s=patience_s, warn=_warner(3))
@@ -93,8 +95,9 @@ def run(
             for name, table in tables.items():
                 engine.add_table(name, table)
             relation = engine.sql(query, params)
+            copy = partial(engine.maybe_copy, split_statements(query)[-1], params)
             # None as in DuckDB, whose users should not have to test for it
-            return None if relation is None else as_result(engine.connection, relation, engine.hints())  # type: ignore[return-value]
+            return None if relation is None else as_result(engine.connection, relation, engine.hints(), copy)  # type: ignore[return-value]
     except SqlError as error:
         raise _for_python(error) from None
 
@@ -167,7 +170,8 @@ def write_topic(
     first is sent, so a SqlError means that nothing was stored. Only its subclass WriteError has rows that were, and names them.
 
     Args:
-        data: a DataFrame of pandas or polars, an Arrow table or reader, a DuckDB relation, or the path of a CSV, JSON or Parquet file.
+        data: a DataFrame of pandas or polars, an Arrow table or reader, a DuckDB relation, or CSV, JSON or Parquet files: a path, a pattern,
+            a folder, or a list of these.
         key: the column of the key, which stays in the value. Several give a JSON object. Default: the column `_key`, if there is one.
         csv: what a CSV file does not say, such as `{"decimal": "comma", "text": ["zip"]}`.
         progress: is called with the number of stored rows and their total.
@@ -178,20 +182,21 @@ def write_topic(
     import pyarrow as pa
 
     from chronik._sql.loading.files import Files
-    from chronik._sql.loading.inputs import batches_of
+    from chronik._sql.loading.inputs import input_of
     from chronik._sql.loading.load import Load
 
     if not isinstance(topic, str):
         raise TypeError(f"the first argument is the name of the topic, not a {type(topic).__name__}")
     warn = _warner(2)
+    keys = [key] if isinstance(key, str) else list(key or ())
     source, patience_s = _connect(connection)
     try:
         with Load(source, topic, patience_s) as load:
-            with Files(csv or {}, warn) as files:
+            with Files(csv or {}, warn, key=keys) as files:
                 try:
-                    rows = batches_of(data, files, warn)
+                    rows = input_of(data, files, keys, may_copy=load.subject is None)
                     files.check_options_were_used()
-                    load.encode(rows.schema, rows, [key] if isinstance(key, str) else key or (), lambda *_: None)
+                    load.encode(rows, keys, warn, lambda *_: None)
                 except (duckdb.Error, pa.ArrowException, OSError) as error:
                     raise SqlError("failed", f"the rows cannot be read: {error}") from error
             load.send(progress or (lambda *_: None))

@@ -17,7 +17,7 @@ import duckdb
 from chronik._sql.errors import SqlError
 from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.loading.pointer import check_writes_no_topic
-from chronik._sql.names import Mention, Name, defines, mentions, split_statements, table_names
+from chronik._sql.names import Mention, Name, defines, mentions, selects_whole_rows, split_statements, table_names
 from chronik._sql.pitfalls import Pitfalls
 from chronik._sql.relation import adopt
 from chronik._sql.report import Misfits, Report
@@ -42,6 +42,7 @@ create macro latest(topic) as table
 """`latest`: offsets order the records of a partition. Only if a key is in several, as after adding partitions, does time decide."""
 _SHOW_TOPICS = re.compile(r"\s*show\s+(tables|topics)\s*;?\s*", re.IGNORECASE)
 _DEFINITION = re.compile(r"\s*(prepare|create\s+(or\s+replace\s+)?(temp\w*\s+)?(recursive\s+)?(view|macro|function))\b", re.IGNORECASE)
+_COPY_TO_JSON = re.compile(r"\s*copy\b.*\bto\b.*json", re.IGNORECASE | re.DOTALL)
 _MAY_ADD_TABLES = re.compile(r"\s*(create|alter|use|import)\b", re.IGNORECASE)
 _OWN_TABLES = """
 select table_name, concat_ws('.', table_catalog, table_schema, table_name) from information_schema.tables
@@ -117,6 +118,26 @@ class Engine:
             self.connection.sql(self.prepare(statement))
         return self.connection.sql(self.prepare(statements[-1]), params=params)
 
+    def maybe_copy(self, statement: str, params: object = None) -> duckdb.DuckDBPyRelation | None:
+        """If it selects whole records of a topic of JSON without a schema: its rows, with the bytes of each value in a further column `_value`."""
+        data = statement.encode()
+        name = next(iter(table_names(data)), None)
+        topic = self._topic_of(name.text) if name is not None and selects_whole_rows(data, name.start, name.end) else None
+        if topic is None:
+            return None
+        prepared = self.prepare(statement)
+        if topic in self._failures or {"_value", "_schema_id"} & set(self.table(topic).schema.names):
+            return None
+        table = self.table(topic).with_value_bytes()
+        self.connection.register("copied records", Dataset(table, Pitfalls(table, self._mentions, self._report.note, is_latest=False).watch))
+        self._views.add("copied records")
+        view = table_names(prepared.encode(), with_paths=True)[0].text
+        return self.connection.sql(f'with "{view}" as (from "copied records") {prepared}', params=params)
+
+    def renamed(self) -> dict[str, str]:
+        """By its name in SQL, the name in the data of each field that has another, for the topics of the last query."""
+        return {path[-1]: name for table in self._tables.values() for path, name in table.renamed.items()}
+
     def prepare(self, statement: str) -> str:
         """Register the topics that a statement names, and return it with these names in quotes. Executes nothing."""
         if _SHOW_TOPICS.fullmatch(statement):
@@ -139,7 +160,7 @@ class Engine:
                 self._note_hidden(topic, is_string=data[name.start] == ord("'"))
         named = mentions(data)
         self._mentions += named
-        self._register(views)
+        self._register(views, writes_json=_COPY_TO_JSON.match(statement) is not None)
         self._note_cuts(uses, views, named)
         if _DEFINITION.match(statement):
             self._in_definitions = views
@@ -192,7 +213,7 @@ class Engine:
         self._failures[name] = None
         return None
 
-    def _register(self, views: Mapping[str, _Use]) -> None:
+    def _register(self, views: Mapping[str, _Use], writes_json: bool) -> None:
         for view in self._views:
             self.connection.unregister(view)
         self._views.clear()
@@ -204,7 +225,7 @@ class Engine:
                     raise
                 self._failures[use.topic] = error
                 continue
-            pitfalls = Pitfalls(table, self._mentions, self._report.note, use.is_latest)
+            pitfalls = Pitfalls(table, self._mentions, self._report.note, use.is_latest, writes_json)
             self._pitfalls.append(pitfalls)
             self.connection.register(view, Dataset(table, pitfalls.watch))
             self._views.add(view)

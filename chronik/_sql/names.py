@@ -27,6 +27,10 @@ _IDENTIFIER = re.compile(rb'"((?:[^"]|"")+)"|([\w$\x80-\xff]+)')
 _JSON_OPERATOR = re.compile(rb"(\s*\[[^][']*\])*\s*(->|::\s*json\b|is\s+(not\s+)?null\b)", re.IGNORECASE)
 _PART = re.compile(rb"\s*(\.|\[\s*')")
 _WIDE_SPACE = re.compile(r"[^\S\x00-\x7f]|[\u200b\ufeff]")
+_ALL_COLUMNS = re.compile(rb'(select\s*\*\s*(exclude\b(?P<excluded>[\s\w,()"]+))?)?\bfrom\s*', re.IGNORECASE)
+_NO_FIELDS = frozenset(b"_partition _offset _timestamp _key _headers _tombstone _error _raw".split())
+_CHOOSING_ROWS = re.compile(rb"\s*((as\s+)?\w+\s*)?(\b(where|qualify|order|limit|offset)\b.*)?", re.IGNORECASE | re.DOTALL)
+_MAKING_ROWS = frozenset({b"union", b"except", b"intersect", b"group", b"having"})
 _TO_ASCII = bytes(range(128)) + b"z" * 128
 
 
@@ -96,6 +100,15 @@ def _follow(level: _Level, previous: bytes, word: bytes, expected_table: bool) -
         level.in_from = False
     begins_query = expected_table or previous in (b"(", b")", b";", b"explain", b"analyze", b"as")
     return (word == b"," and level.in_from) or (word in _STATEMENTS and begins_query)
+
+
+def selects_whole_rows(statement: bytes, start: int, end: int) -> bool:
+    """Whether the rows of a statement are some of those of its table from `start` to `end`, with all fields unchanged."""
+    head = _ALL_COLUMNS.fullmatch(statement[:start])
+    excluded = re.findall(rb"\w+", head["excluded"] or b"") if head else []
+    has_all_fields = head is not None and all(name.lower() in _NO_FIELDS for name in excluded)
+    makes_rows = any(word in _MAKING_ROWS for _, word in tokens(statement))
+    return has_all_fields and _CHOOSING_ROWS.fullmatch(statement[end:]) is not None and not makes_rows
 
 
 def mentions(statement: bytes) -> list[Mention]:

@@ -1,4 +1,5 @@
 """Warns of columns that can give a query another answer than its text suggests: JSON used as text or number, and names that SQL confuses.
+It also warns where `copy` would round a number.
 
 It compares the names in a query with the columns that a scan reads. It changes no result, so a name that is misjudged costs only a warning.
 """
@@ -6,12 +7,15 @@ It compares the names in a query with the columns that a scan reads. It changes 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal
 from typing import NamedTuple
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
+from chronik._sql.json_values import Literal, is_double, number_of
 from chronik._sql.names import Mention
 from chronik._sql.table import Table
 from chronik._sql.types import JSON
@@ -25,13 +29,17 @@ class Place(NamedTuple):
 
 
 class Pitfalls:
-    """Those of one table in one query. `mentions` may grow until a scan begins. `is_latest`: the table is read by `latest`."""
+    """Those of one table in one query. `mentions` may grow until a scan begins.
 
-    def __init__(self, table: Table, mentions: Sequence[Mention], note: Callable[[str], None], is_latest: bool) -> None:
+    `is_latest`: the table is read by `latest`. `writes_json`: the statement copies to a JSON file.
+    """
+
+    def __init__(self, table: Table, mentions: Sequence[Mention], note: Callable[[str], None], is_latest: bool, writes_json: bool = False) -> None:
         self._table = table
         self._mentions = mentions
         self._note = note
         self._is_latest = is_latest
+        self._writes_json = writes_json
 
     def watch(self, columns: Sequence[str]) -> Callable[[pa.RecordBatch], None]:
         """Begin a scan of `columns`. Returns the function that must see its batches."""
@@ -40,6 +48,7 @@ class Pitfalls:
         for text in self._confused_names(places):
             self._note(text)
         suspects = [place.path for place in places if place.type == JSON and self._may_be_misused(place.path, is_whole_row)]
+        rewritten = [place.path for place in places if place.type == JSON and self._writes_json]
         keyless = 0
 
         def inspect(batch: pa.RecordBatch) -> None:
@@ -48,6 +57,11 @@ class Pitfalls:
                 if self._is_misused(path, _values_at(batch[path[0]], path[1:])):
                     suspects.remove(path)
                     self._note(self._about_json(path))
+            for path in list(rewritten):
+                for number in _beyond_doubles(_values_at(batch[path[0]], path[1:]))[:1]:
+                    rewritten.remove(path)
+                    advice = "use `kraft-ctl sql --format json`, or copy to Parquet"
+                    self._note(f"copy to JSON rounds {number} in {'.'.join(path)} of {self._table.name}, which has the type JSON; {advice}")
             if self._is_latest and keyless < 2:
                 keyless += batch["_key"].null_count
                 if keyless >= 2:
@@ -111,6 +125,15 @@ def _places(path: tuple[str, ...], kind: pa.DataType) -> Iterator[Place]:
     if types.is_struct(kind):
         for field in kind:
             yield from _places((*path, field.name), field.type)
+
+
+def _beyond_doubles(values: pa.Array) -> list[Decimal]:
+    """The fractions in JSON texts that a double does not hold."""
+    fractions: list[str] = []
+    texts = values.storage.drop_null()
+    for text in texts.filter(pc.match_substring_regex(texts, r"[0-9.]{16}|[0-9][eE]")).to_pylist():
+        msgspec.json.Decoder(float_hook=fractions.append).decode(text)
+    return [number for number in (number_of(Literal(one)) for one in fractions) if not is_double(number)]
 
 
 def _values_at(values: pa.Array, path: tuple[str, ...]) -> pa.Array:

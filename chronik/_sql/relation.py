@@ -16,11 +16,16 @@ _COMBINING = ("join", "cross", "union", "union_by_name", "except_", "intersect")
 _READING = ("fetchall", "fetchnumpy", "df", "pl", "to_arrow_table", "show")
 
 
+Copy = Callable[[], DuckDBPyRelation | None]
+"""See `Engine.maybe_copy`."""
+
+
 class _Origin(NamedTuple):
     """`hints`: likely causes if a value cannot be converted, which DuckDB finds only when it reads."""
 
     connection: DuckDBPyConnection
     hints: Sequence[str]
+    copy: Copy
 
 
 _ORIGINS: WeakKeyDictionary[DuckDBPyRelation, _Origin] = WeakKeyDictionary()
@@ -32,12 +37,20 @@ def adopt(connection: DuckDBPyConnection, other: DuckDBPyRelation) -> DuckDBPyRe
     return connection.from_arrow(other.to_arrow_table()).project(", ".join(typed)).set_alias(other.alias)
 
 
-def as_result(connection: DuckDBPyConnection, relation: DuckDBPyRelation, hints: Sequence[str]) -> DuckDBPyRelation:
+def as_result(connection: DuckDBPyConnection, relation: DuckDBPyRelation, hints: Sequence[str], copy: Copy = lambda: None) -> DuckDBPyRelation:
     """Give `relation` a subclass that uses only its public methods. If a version of DuckDB does not allow that, it stays as it is."""
     with suppress(TypeError):
-        _ORIGINS[relation] = _Origin(connection, hints)
+        _ORIGINS[relation] = _Origin(connection, hints, copy)
         relation.__class__ = _result_class()
     return relation
+
+
+def is_result(relation: DuckDBPyRelation) -> bool:
+    return type(relation) is not DuckDBPyRelation and relation in _ORIGINS
+
+
+def maybe_copy(relation: DuckDBPyRelation) -> DuckDBPyRelation | None:
+    return _ORIGINS[relation].copy() if is_result(relation) else None
 
 
 @cache
@@ -63,7 +76,7 @@ def _advising(read: Callable[..., Any]) -> Callable[..., Any]:
 def _combining(combine: Callable[..., DuckDBPyRelation]) -> Callable[..., DuckDBPyRelation]:
     @wraps(combine)
     def method(self: DuckDBPyRelation, *arguments: Any, **options: Any) -> DuckDBPyRelation:
-        connection, hints = _ORIGINS[self]
+        connection, hints, _ = _ORIGINS[self]
         try:
             combined = combine(self, *arguments, **options)
         except InvalidInputException:  # DuckDB has no public way to ask for the connection of a relation

@@ -83,7 +83,7 @@ def _into(session: Session, engine: Engine, source: KafkaSource, query: str | No
     if session.output_format == "csv" or (query is None and sys.stdin.isatty()):
         raise usage("--into needs a query, such as \"from 'orders.csv'\", and prints no CSV")
     options = pairs(csv, "--csv")
-    for name in options.keys() & {"text", "null"}:  # these may be repeated
+    for name in options.keys() & {"text", "null", "missing"}:  # these may be repeated
         options[name] = ",".join(value for one in csv for value in pairs([one], "--csv").values() if one.startswith(name))
     text = _standard_input() if query in (None, "-") else query or ""
     return run_into(engine, source, PATIENCE_TIMEOUTS * session.timeout_s, text, topic, key, options)

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -104,6 +105,50 @@ def test_a_topic_is_copied_with_keys_times_headers_and_tombstones(node):
     assert parts[0] == parts[1]
 
 
+@pytest.mark.parametrize("query", ["from {}", "select * exclude (_timestamp) from {} t where t._offset >= 0 order by t._offset"])
+def test_a_copy_has_the_bytes_of_the_values(node, query):
+    fields = [{"type": "int32", "name": "io.debezium.time.Date", "field": "born"}]
+    change = {"id": 2, "schema": {"type": "struct", "fields": fields}, "payload": {"born": 20000}}
+    values = [json.dumps(change).encode(), b'{"id": 1, "ID": "A-1", "_key": 1.50}']
+    source = f"changes{len(query)}"
+    node.produce(source, *values)
+    done = ctl(node, query.format(source), "--into", f"{source}-a", "--key", "id")
+    assert (done.returncode, done.stderr) == (0, "")
+    chronik.write_topic(f"{source}-b", chronik.sql(query.format(source), **addresses(node)), key="id", **addresses(node))
+    for copy in ("a", "b"):
+        assert [(one.key, one.value) for one in node.records(f"{source}-{copy}")] == list(zip((b"2", b"1"), values, strict=True))
+
+
+def test_rows_that_a_query_has_changed_are_refused_or_reported(node):
+    fields = [{"type": "int32", "name": "io.debezium.time.Date", "field": "born"}]
+    node.produce("people", json.dumps({"schema": {"type": "struct", "fields": fields}, "payload": {"born": 20000}}))
+    with pytest.raises(chronik.SqlError, match="as the column schema says to Kafka Connect"):
+        chronik.write_topic("reshaped", chronik.read_topic("people", **addresses(node)), **addresses(node))
+    node.produce("twins", '{"id": 1, "ID": 2, "secret": 3}')
+    assert "the field 'ID' is stored as ID_1" in ctl(node, "select * exclude (secret, id) from twins", "--into", "reshaped").stderr
+    with pytest.warns(chronik.SqlWarning, match="the field 'ID' is stored as ID_1"):
+        chronik.write_topic("reshaped", chronik.read_topic("twins", **addresses(node)), **addresses(node))
+    with pytest.warns(chronik.SqlWarning, match="_raw is left out; _key is the record's key"):
+        chronik.write_topic("reshaped", pa.table({"a": [1], "_raw": ["x"], "_key": ["k"]}), **addresses(node))
+
+
+@dataclass
+class Sale:
+    article: str
+    price: Decimal
+    discount: Decimal | None = None
+
+
+def test_a_csv_file_has_the_prices_of_a_topic_with_a_schema(node):
+    sales = chronik.Topic("sales", Sale, schema=True)
+    sales.send(Sale("a", Decimal(1)))
+    Path("sales.csv").write_text("article,price,discount\n4711,2.40,\n12,10,0.5\n")
+    assert chronik.write_topic("sales", "sales.csv", **addresses(node)) == 2
+    seen = []
+    node.run(sales.handler(group="sales")(seen.append))
+    assert sorted(seen, key=lambda one: one.price)[1:] == [Sale("4711", Decimal("2.40")), Sale("12", Decimal(10), Decimal("0.5"))]
+
+
 def test_a_csv_file_gets_the_schema_of_the_subject(node):
     node.produce("orders", {"id": 0, "zip": "", "total": Decimal(0)}, schema=ORDER)
     Path("orders.csv").write_text("id;zip;total\r\n1234567890123456789;01067;1.234,50\r\n2;80331;7\r\n", "utf-8-sig")
@@ -126,7 +171,7 @@ def test_a_file_can_be_part_of_a_query_and_is_checked_there(node):
     assert re.search(r"a.csv, line 2, column n: '1.234' .* decimal=comma.* Nothing was stored", refused.stderr)
     assert ctl(node, query, "--into", "joined", "--csv", "decimal=comma").returncode == 0
     assert [json.loads(one.value) for one in node.records("joined")] == [{"k": "x", "n": 1235, "day": "01-02-03"}]
-    assert "DuckDB guesses" in ctl(node, "from read_csv('a.csv')", "--into", "guessed").stderr
+    assert "DuckDB reads read_csv('a.csv'" in ctl(node, "from read_csv('a.csv', ignore_errors = true)", "--into", "guessed").stderr
 
 
 @pytest.mark.parametrize(
@@ -146,7 +191,7 @@ def test_a_checked_file_has_the_alias_that_duckdb_gives_it(node, query):
     done = ctl(node, "--into", topic, "--", query)
     assert done.returncode == 0, done.stderr
     assert "keep all characters of 007" in done.stderr
-    assert "DuckDB guesses" not in done.stderr
+    assert "DuckDB reads" not in done.stderr
     assert [one.value for one in node.records(topic)] == [b'{"id":"007","file":"sales.csv"}']
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from difflib import get_close_matches
 from typing import Any
@@ -23,13 +24,16 @@ from chronik._sql.types import TIMESTAMP_MS
 class Encoder:
     """Turns the rows of one load into keys, values, headers and timestamps.
 
-    `key`: the columns of the key; none for `_key`, if there is one. Everything raises SqlError.
+    `key`: the columns of the key; none for `_key`, if there is one. `is_copy`: `_value` is the value, whatever other columns there are.
+    Everything raises SqlError.
     """
 
-    def __init__(self, schema: pa.Schema, key: Sequence[str], key_subject: Subject | None, value_subject: Subject | None) -> None:
+    def __init__(
+        self, schema: pa.Schema, key: Sequence[str], key_subject: Subject | None, value_subject: Subject | None, is_copy: bool = False
+    ) -> None:
         names = schema.names
         self._key = list(key) or [name for name in names if name == "_key"]
-        self._fields = [field.name for field in content_of(schema)]
+        self._fields = ["_value"] if is_copy else [field.name for field in content_of(schema)]
         self._key_subject = key_subject
         self._value_subject = value_subject
         for name in self._key:
@@ -37,8 +41,8 @@ class Encoder:
                 nearest = [one for one in names if one.lower() == name.lower()] or get_close_matches(name, names, 1)
                 advice = f"did you mean {nearest[0]}?" if nearest else f"they are {', '.join(names)}"
                 raise SqlError("query", f"the key {name} is none of the columns; {advice}")
-        for name in names:
-            if names.count(name) > 1:
+        for name, times in Counter(names).items():
+            if times > 1:
                 raise SqlError("query", f"two columns have the name {name}; rename one, or leave it out")
         for name in self._key:
             if types.is_floating(schema.field(name).type) and key_subject is None:  # as pandas makes of integers with a gap

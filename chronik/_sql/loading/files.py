@@ -1,74 +1,64 @@
-"""Reads the files of a load. CSV and JSON are read by our own rules, because DuckDB and pyarrow guess types from a sample and change values.
+"""The one reader of the files that a load names, in whatever form. DuckDB and pyarrow guess types from a sample or the first file, and change values.
 
-Each is read twice: once to check all of it, and once to convert it. What lies between is in a temporary file, so memory does not grow with it.
+Files are read twice: once to check all of them, and once to convert them. What lies between is in a temporary file, so memory does not grow with it.
 """
 
 from __future__ import annotations
 
-import glob
 import os
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from itertools import count
-from pathlib import PurePath
 from tempfile import TemporaryDirectory
 from typing import Self
-from urllib.parse import unquote
 
 import pyarrow as pa
-import pyarrow.dataset as ds
 
 from chronik._sql.errors import SqlError
-from chronik._sql.loading.csv_columns import CsvColumn
+from chronik._sql.loading.csv_files import csv_rows
 from chronik._sql.loading.csv_options import CsvOptions
-from chronik._sql.loading.csv_rows import CsvFile
-from chronik._sql.loading.json_files import json_batches
+from chronik._sql.loading.json_files import json_rows
+from chronik._sql.loading.parquet_files import parquet_rows
+from chronik._sql.loading.paths import Format, folder_values, format_of, paths_of
+from chronik._sql.loading.reading import Reading, Rows
 
-_CSV = re.compile(r"\.(csv|tsv|txt)(\.gz|\.zst)?$", re.IGNORECASE)
-_JSON = re.compile(r"\.(json|jsonl|ndjson)(\.gz|\.zst)?$", re.IGNORECASE)
-
-
-def is_text_file(name: str) -> bool:
-    return bool(_CSV.search(name) or _JSON.search(name))
+_INTEGER_DIGITS_MAX = 18
 
 
-def paths_of(pattern: str) -> list[str]:
-    path = os.path.expanduser(pattern)
-    return [path] if os.path.isfile(path) else sorted(filter(os.path.isfile, glob.glob(path, recursive=True)))
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """Files that make one table.
 
+    `format`: None if their names say it. `csv`: options beyond those of the load. `path_column`: a column for the path of each row's file.
+    `has_folder_columns`: folders such as year=2026 are columns. `has_numbers_in_folders`: such a column may have integers, and not only text.
+    """
 
-def _folder_columns(paths: list[str]) -> list[str]:
-    """Partitioned data has some of its columns only in the names of its folders, as in year=2026/part-0.parquet."""
-    folders = (folder for path in paths for folder in PurePath(path).parent.parts)
-    return list(dict.fromkeys(unquote(folder.partition("=")[0]) for folder in folders if "=" in folder))
-
-
-def _parquet_schema(path: str) -> pa.Schema:
-    """pandas stores an index of consecutive numbers only as a note of its own."""
-    schema = ds.dataset(path).schema
-    for index in (schema.pandas_metadata or {}).get("index_columns", ()):
-        if isinstance(index, dict) and index.get("name") not in (None, *schema.names):
-            raise SqlError("query", f"{path} has {index['name']} only as an index of pandas; pass pandas.read_parquet(…) instead of the path")
-    return schema
-
-
-@contextmanager
-def _reading(pattern: str) -> Iterator[None]:
-    try:
-        yield
-    except OSError as error:
-        raise SqlError("failed", f"cannot read {pattern}: {error}") from None
+    patterns: Sequence[str]
+    format: Format | None = None
+    csv: Mapping[str, object] = field(default_factory=dict)
+    path_column: str | None = None
+    has_folder_columns: bool = True
+    has_numbers_in_folders: bool = False
 
 
 class Files:
-    """A context manager. `note` gets what was assumed about a file; `progress` the rows that were read. Everything raises SqlError."""
+    """Reads files for one load. A context manager. Everything raises SqlError.
 
-    def __init__(self, csv: Mapping[str, object], note: Callable[[str], None], progress: Callable[[int], None] = lambda _: None) -> None:
-        self._options = CsvOptions.of(csv)
+    `note` gets what was assumed about a file or left out of it, and `progress` the rows that were read. `key`: the columns of the load's key.
+    `columns`: the names that the files have had so far.
+    """
+
+    def __init__(
+        self, csv: Mapping[str, object], note: Callable[[str], None], progress: Callable[[int], None] = lambda _: None, key: Collection[str] = ()
+    ) -> None:
+        CsvOptions.of(csv)
+        self.columns: set[str] = set()
+        self._csv = csv
         self._has_unused_options = bool(csv)
         self._note = note
-        self._progress = progress
+        self._noted: set[str] = set()
+        self._reading = Reading(key, self.note, progress, self.store)
         self._folder = TemporaryDirectory(prefix="chronik-load-", ignore_cleanup_errors=True)
         self._numbers = count()
 
@@ -78,68 +68,78 @@ class Files:
     def __exit__(self, *_: object) -> None:
         self._folder.cleanup()
 
-    def reader(self, pattern: str) -> pa.RecordBatchReader:
-        if is_text_file(pattern):
-            with _reading(pattern):
-                return pa.RecordBatchReader.from_batches(*self._rows(pattern))
-        if not pattern.lower().endswith(".parquet"):
-            raise SqlError("query", f"{pattern} must end in .csv, .tsv, .txt, .json, .jsonl, .ndjson or .parquet")
-        paths = self._paths(pattern)
-        schema = pa.unify_schemas(list(map(_parquet_schema, paths)), promote_options="default")
-        in_folders = pa.schema({name: pa.string() for name in _folder_columns(paths) if name not in schema.names})
-        dataset = ds.dataset(paths, pa.unify_schemas([schema, in_folders]), partitioning=ds.HivePartitioning(in_folders))
-        return dataset.scanner(batch_readahead=1, fragment_readahead=1).to_reader()
+    def note(self, text: str) -> None:
+        """Once, although a query may name a file twice."""
+        if text not in self._noted:
+            self._noted.add(text)
+            self._note(text)
 
-    def table(self, pattern: str) -> pa.Table:
-        """Of CSV or JSON files."""
-        with _reading(pattern):
-            return self._stored(*self._rows(pattern))
+    def read(self, selection: Selection) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+        with _reading(selection):
+            paths = [path for pattern in selection.patterns for path in paths_of(pattern, self.note)]
+            found = selection.format or format_of(paths)
+            rows = self._rows(paths, found, selection)
+        added = self._from_paths(paths, found, selection, rows.schema.names)
+        if added and rows.is_whole:
+            raise SqlError("query", f"the values of {paths[0]} are whole, so they cannot get the column {next(iter(added))}")
+        schema = pa.schema([*rows.schema, *(pa.field(name, values.type) for name, values in added.items())])
+        self.columns.update(() if rows.is_whole else schema.names)
+        places = {path: index for index, path in enumerate(paths)}
 
-    def _rows(self, pattern: str) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
-        paths = self._paths(pattern)
-        schema, batches = self._csv(paths) if _CSV.search(pattern) else json_batches(paths, self._note, self._progress)
-        for name in _folder_columns(paths):
-            if name not in schema.names:
-                self._note(f"{pattern} is in folders {name}=…, but the rows get no column {name}; load each folder with a query that adds it")
-        return schema, batches
+        def batches() -> Iterator[pa.RecordBatch]:
+            with _reading(selection):
+                for path, batch in rows.parts:
+                    constants = [pa.repeat(values[places[path]], len(batch)) for values in added.values()]
+                    yield pa.record_batch([*batch.columns, *constants], schema=schema)
+
+        return schema, batches()
+
+    def _rows(self, paths: list[str], found: Format, selection: Selection) -> Rows:
+        if found == "CSV":
+            self._has_unused_options = False
+            return csv_rows(paths, CsvOptions.of({**self._csv, **selection.csv}), self._reading)
+        return json_rows(paths, self._reading) if found == "JSON" else parquet_rows(paths, self._reading)
+
+    def _from_paths(self, paths: list[str], found: Format, selection: Selection, taken: Collection[str]) -> dict[str, pa.Array]:
+        """Further columns, with a value for each file. The folders above a CSV or JSON file are often no part of the data."""
+        values = [folder_values(path) if selection.has_folder_columns else {} for path in paths]
+        added = {}
+        for name in dict.fromkeys(name for one in values for name in one if name not in taken):
+            texts = [one.get(name) for one in values]
+            is_above = len(set(texts)) == 1 and all(f"{name}={texts[0]}" in pattern for pattern in selection.patterns)
+            if is_above and found != "Parquet":
+                self.note(f"{paths[0]} is in a folder {name}=…, but the rows get no column {name}; for that, name the folder above it")
+            elif selection.has_numbers_in_folders and all(one is None or _is_integer(one) for one in texts):
+                added[name] = pa.array(texts, pa.string()).cast(pa.int64())
+            else:
+                added[name] = pa.array(texts, pa.string())
+        if selection.path_column in (*taken, *added):
+            raise SqlError("query", f"{paths[0]} has a column {selection.path_column} already; choose another name with filename='NAME'")
+        return added if selection.path_column is None else added | {selection.path_column: pa.array(paths, pa.string())}
 
     def check_options_were_used(self) -> None:
         if self._has_unused_options:
             raise SqlError("query", "there are options for CSV, but no file to which they apply; name it as in: from 'orders.csv'")
 
-    def _paths(self, pattern: str) -> list[str]:
-        paths = paths_of(pattern)
-        if not paths:
-            raise SqlError("not_found", f"there is no file {pattern}")
-        return paths
-
-    def _csv(self, paths: list[str]) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
-        self._has_unused_options = False
-        files = [CsvFile(path, self._options, self._note) for path in paths]
-        names = files[0].names
-        for other in files:
-            if other.names != names:
-                raise SqlError("failed", f"{other.path} has other columns than {paths[0]}; load it on its own")
-        for name in self._options.text - {*names, "*"}:
-            raise SqlError("query", f"the option text names {name}, but the columns of {paths[0]} are {', '.join(names)}")
-        columns = [CsvColumn(name, self._options, files[0].delimiter) for name in names]
-
-        def checked() -> Iterable[pa.RecordBatch]:
-            rows = 0
-            for file in files:
-                for cells, place_of in file.batches():
-                    yield pa.record_batch([column.add(texts, place_of) for column, texts in zip(columns, cells, strict=True)], names)
-                    rows += len(cells[0])
-                    self._progress(rows)
-
-        texts = self._stored(pa.schema(dict.fromkeys(names, pa.string())), checked())
-        schema = pa.schema({column.name: column.decide(self._note) for column in columns})
-        converted = ([column.convert(one) for column, one in zip(columns, batch.columns, strict=True)] for batch in texts.to_batches())
-        return schema, (pa.record_batch(arrays, schema=schema) for arrays in converted)
-
-    def _stored(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.Table:
+    def store(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.Table:
         path = os.path.join(self._folder.name, f"{next(self._numbers)}.arrow")
-        with pa.OSFile(path, "wb") as file, pa.ipc.new_file(file, schema) as writer:
-            for batch in batches:
-                writer.write_batch(batch)
-        return pa.ipc.open_file(pa.memory_map(path)).read_all()
+        try:
+            with pa.OSFile(path, "wb") as file, pa.ipc.new_stream(file, schema) as writer:
+                for batch in batches:
+                    writer.write_batch(batch)
+        except OSError as error:
+            raise SqlError("failed", f"the rows cannot be copied into the temporary directory ({error}); name another in TMPDIR") from None
+        return pa.ipc.open_stream(pa.memory_map(path)).read_all()
+
+
+def _is_integer(text: str) -> bool:
+    digits = text.removeprefix("-")
+    return digits.isascii() and digits.isdecimal() and len(digits) <= _INTEGER_DIGITS_MAX and str(int(text)) == text
+
+
+@contextmanager
+def _reading(selection: Selection) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise SqlError("failed", f"cannot read {', '.join(selection.patterns)}: {error}") from None

@@ -3,33 +3,74 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, NoReturn
 
 import duckdb
 import pyarrow as pa
 
 from chronik._sql.errors import SqlError
 from chronik._sql.fixing import fitted
-from chronik._sql.loading.files import Files
+from chronik._sql.loading.file_names import file_names, unchecked
+from chronik._sql.loading.files import Files, Selection
+from chronik._sql.loading.surprises import seemingly_renamed
+from chronik._sql.relation import is_result, maybe_copy
+from chronik._sql.topic_reader import TopicReader
 from chronik._sql.types import JSON
 
 BATCH_ROWS = 16_384
 _CHANGED_FOR_ARROW = ("variant", "time with time zone", "uhugeint", "bit")
-_GUESSING = re.compile(r"\bread_(csv|json|ndjson)\w*\s*\(|\.(csv|tsv|json|jsonl|ndjson)(\.gz)?['\"]", re.IGNORECASE)
-_NAMES_TYPES = re.compile(r"\b(all_varchar|columns|read_\w+_objects)\b", re.IGNORECASE)
+_COPIED = ("_key", "_value", "_timestamp", "_headers")
 
 
-def batches_of(data: Any, files: Files, warn: Callable[[str], None]) -> pa.RecordBatchReader:
-    """Raises SqlError and TypeError. Reading raises the errors of the library that has the data."""
-    if isinstance(data, str | os.PathLike):
-        return files.reader(os.fspath(data))
-    if isinstance(data, duckdb.DuckDBPyRelation):
-        if guesses_types(data.sql_query()):
-            warn("DuckDB guesses the types of this CSV or JSON file, and may change long numbers and dates; pass the file's path instead")
-        return of_relation(data)
+class Input(NamedTuple):
+    """The rows of a load.
+
+    `foreign`: the columns that come from a file or frame, and not from a topic. `renamed`: by its name in SQL, the name of a field in the data.
+    `is_copy`: `_value` has the bytes of a topic's values, and other fields serve only for the key.
+    """
+
+    schema: pa.Schema
+    batches: Iterable[pa.RecordBatch]
+    foreign: Collection[str] = ()
+    renamed: Mapping[str, str] = {}
+    is_copy: bool = False
+
+
+def input_of(data: Any, files: Files, key: Sequence[str], may_copy: bool) -> Input:
+    """`may_copy`: the topic has no schema. Raises SqlError and TypeError. Reading raises the errors of the library that has the data."""
+    paths = data if isinstance(data, list | tuple) else [data]
+    if paths and all(isinstance(one, str | os.PathLike) for one in paths):
+        schema, batches = files.read(Selection(list(map(os.fspath, paths))))
+        return Input(schema, batches, files.columns)
+    is_relation = isinstance(data, duckdb.DuckDBPyRelation)
+    copy = maybe_copy(data) if is_relation and may_copy else None
+    if copy is not None:
+        return of_copy(copy, key)
+    if is_relation:
+        query = data.sql_query().encode()
+        for name in file_names(query, (), _unknown)[:1]:
+            files.note(f"{unchecked(query, name)}. To have the file checked, pass its path")
+    reader = of_relation(data) if is_relation else _reader_of(data)
+    is_of_topic = is_result(data) if is_relation else isinstance(data, TopicReader)
+    foreign = () if is_of_topic else reader.schema.names
+    return Input(reader.schema, reader, foreign, seemingly_renamed(reader.schema))
+
+
+def _unknown(expression: str) -> NoReturn:
+    raise LookupError(expression)
+
+
+def of_copy(relation: duckdb.DuckDBPyRelation, key: Sequence[str]) -> Input:
+    """`relation`: from `Engine.maybe_copy`. Columns that are not asked for are not decoded."""
+    has_key = set(key) <= set(relation.columns)  # otherwise the error lists them all
+    wanted = [name for name in relation.columns if name in (*_COPIED, *key) or not has_key]
+    reader = of_relation(relation.project(", ".join('"' + name.replace('"', '""') + '"' for name in wanted)))
+    return Input(reader.schema, reader, is_copy=True)
+
+
+def _reader_of(data: Any) -> pa.RecordBatchReader:
     pandas = sys.modules.get("pandas")
     if pandas is not None and isinstance(data, pandas.DataFrame):
         from chronik._sql.loading.frames import table_of  # it needs pandas
@@ -45,11 +86,7 @@ def batches_of(data: Any, files: Files, warn: Callable[[str], None]) -> pa.Recor
         raise TypeError(f"the data is a {type(data).__name__}, which has no columns; pass its to_frame()")
     if hasattr(data, "__arrow_c_stream__"):
         return data if isinstance(data, pa.RecordBatchReader) else pa.RecordBatchReader.from_stream(data)
-    raise TypeError(f"the data is a {type(data).__name__}, but must be a DataFrame, an Arrow table or reader, a DuckDB relation, or a file's path")
-
-
-def guesses_types(query: str) -> bool:
-    return _GUESSING.search(query) is not None and _NAMES_TYPES.search(query) is None
+    raise TypeError(f"the data is a {type(data).__name__}, but must be a DataFrame, an Arrow table or reader, a DuckDB relation, or paths of files")
 
 
 def of_relation(relation: duckdb.DuckDBPyRelation) -> pa.RecordBatchReader:

@@ -6,7 +6,7 @@ A file has one value on each line, or one array, or one object.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Any
 
@@ -17,6 +17,7 @@ from pyarrow import types
 from chronik._sql import json_values
 from chronik._sql.arrays import convert
 from chronik._sql.errors import SqlError
+from chronik._sql.loading.reading import Part, Reading, Rows
 from chronik._sql.loading.text_files import open_text
 from chronik._sql.shapes import Shape
 from chronik._sql.types import JSON, for_sql, settled
@@ -25,23 +26,30 @@ BATCH_ROWS = 4096
 _ITEMS = msgspec.json.Decoder(list[msgspec.Raw])
 
 
-def json_batches(paths: list[str], note: Callable[[str], None], progress: Callable[[int], None]) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+def json_rows(paths: Sequence[str], reading: Reading) -> Rows:
     """Values that are not all objects, or whose names SQL cannot tell apart, are whole in `_value`. Raises SqlError."""
     shape = Shape()
     rows = 0
-    for values in _batches(paths):
+    for values in chain.from_iterable(map(_batches, paths)):
         shape.add(values)
         rows += len(values)
-        progress(rows)
+        reading.progress(rows)
         if None in values:
             shape.open()
     kind = _exact(settled(shape.type()))
-    if kind == JSON or not types.is_struct(kind):
+    if types.is_struct(kind):
+        kind = pa.struct({field.name: JSON if field.name in reading.key and _has_fractions(field.type) else field.type for field in kind})
+    else:
         kind = JSON
         if rows:
-            note(f"the values of {paths[0]} are not objects whose fields can be columns, so each is whole in the column _value")
+            reading.note(f"the values of {paths[0]} are not objects whose fields can be columns, so each is whole in the column _value")
     schema = pa.schema({"_value": JSON} if kind == JSON else kind)
-    return schema, (_converted(values, kind, schema) for values in _batches(paths))
+    return Rows(schema, (Part(path, _converted(values, kind, schema)) for path in paths for values in _batches(path)), is_whole=kind == JSON)
+
+
+def _has_fractions(kind: pa.DataType) -> bool:
+    """Such a column does not keep how its numbers were written, which matters for a key."""
+    return bool(types.is_floating(kind) or (types.is_decimal(kind) and kind.scale))
 
 
 def _exact(kind: pa.DataType) -> pa.DataType:
@@ -57,11 +65,13 @@ def _converted(values: list[Any], kind: pa.DataType, schema: pa.Schema) -> pa.Re
     array, problems = convert(values, JSON, kind)
     for problem in problems.values():
         raise SqlError("failed", f"a value cannot be kept exactly, or the file has changed while it was read: value{problem}")
-    return pa.record_batch([array] if kind == JSON else array.flatten(), schema=schema)
+    if kind == JSON:  # without its text, a null would be a tombstone
+        return pa.record_batch([pa.ExtensionArray.from_storage(JSON, array.storage.fill_null("null"))], schema=schema)
+    return pa.record_batch(array.flatten(), schema=schema)
 
 
-def _batches(paths: list[str]) -> Iterator[list[Any]]:
-    values = chain.from_iterable(map(_values, paths))
+def _batches(path: str) -> Iterator[list[Any]]:
+    values = _values(path)
     while batch := list(islice(values, BATCH_ROWS)):
         yield batch
 

@@ -6,7 +6,7 @@ Times are ISO 8601 texts, and bytes are base64. What JSON cannot hold raises Unw
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from decimal import Decimal
 from typing import Any
 
@@ -16,8 +16,10 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from chronik._formats.errors import UnwritableError
+from chronik._sql.errors import SqlError
 from chronik._sql.fixing import is_bytes, is_list, is_text, parts_of
 from chronik._sql.json_values import DECODE_ERRORS, encode
+from chronik._sql.types import JSON
 
 TEXT = pa.large_string()
 _PLAIN_BYTES = bytes(byte for byte in range(32, 256) if byte not in b'"\\')
@@ -39,6 +41,25 @@ def plain_texts(array: pa.Array) -> pa.Array:
     array = decoded(array)
     texts = _bare_texts(array)
     return pc.if_else(array.is_valid(), json_texts(array), None) if texts is None else texts
+
+
+def as_json(array: pa.Array, place: str) -> pa.Array:
+    """A column of the type JSON. Nulls stay. Raises SqlError."""
+    try:
+        texts = pc.if_else(array.is_valid(), json_texts(array), None)
+    except UnwritableError as error:
+        raise SqlError("failed", f"{place}: {error}") from None
+    return pa.ExtensionArray.from_storage(JSON, texts.cast(pa.string()))
+
+
+def leaf_types(kind: pa.DataType) -> Iterator[pa.DataType]:
+    """Those of its single values, in their order."""
+    if isinstance(kind, pa.BaseExtensionType) and kind.storage_type.num_fields:
+        kind = kind.storage_type
+    if not types.is_nested(kind):
+        yield kind
+    for index in range(kind.num_fields):
+        yield from leaf_types(kind.field(index).type)
 
 
 def decoded(array: pa.Array) -> pa.Array:

@@ -20,9 +20,11 @@ from chronik._sql.errors import SqlError, WriteError
 from chronik._sql.kafka_source import KafkaSource
 from chronik._sql.link import Link
 from chronik._sql.loading.encoding import Encoder
+from chronik._sql.loading.inputs import Input
 from chronik._sql.loading.packing import PARTS
 from chronik._sql.loading.sending import Sending
 from chronik._sql.loading.subjects import find_subject
+from chronik._sql.loading.surprises import changed_names, check_fits_its_schema, special_columns
 from chronik._sql.records import BatchError
 
 CHUNK_BYTES = 4 << 20
@@ -61,14 +63,19 @@ class Load:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def encode(self, schema: pa.Schema, batches: Iterable[pa.RecordBatch], key: Sequence[str], progress: Progress) -> None:
+    def encode(self, given: Input, key: Sequence[str], note: Callable[[str], None], progress: Progress) -> None:
+        schema = given.schema
         has_key = bool(key) or "_key" in schema.names
         key_subject = find_subject(self._source.registry, f"{self._topic}-key") if has_key else None
-        encoder = Encoder(schema, key, key_subject, self.subject)
-        if self._exists and self.subject is None and "_value" not in schema.names:
+        encoder = Encoder(schema, key, key_subject, self.subject, given.is_copy)
+        if self.subject is None and not given.is_copy:
+            check_fits_its_schema(schema)
+        if self._exists and self.subject is None and (given.is_copy or "_value" not in schema.names):
             self._check_needs_no_schema()
+        for text in (*special_columns(schema, given.foreign, key), *changed_names(schema, given.renamed)):
+            note(text)
         with pa.ipc.new_stream(self._spool, PARTS) as writer:
-            for rows in _chunks(batches):
+            for rows in _chunks(given.batches):
                 parts = encoder.encode(rows, self.rows)
                 try:
                     writer.write_batch(parts)

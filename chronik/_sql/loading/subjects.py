@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from typing import Any
 
@@ -22,9 +22,11 @@ from chronik._sql.loading.avro_writing import AvroRowWriter
 from chronik._sql.loading.json_text import json_texts
 from chronik._sql.loading.packing import BYTES
 from chronik._sql.loading.protobuf_writing import ProtobufRowWriter
-from chronik._sql.loading.values import exact_json, values_of
+from chronik._sql.loading.values import NUMBER, exact_json, values_of
 
 _encode = msgspec.json.Encoder(decimal_format="number").encode
+
+Path = tuple[str | int, ...]
 
 
 class Subject:
@@ -97,12 +99,42 @@ def _json_writer(document: Any, references: dict[str, Any]) -> Callable[[Any], b
             for form in (value, sparse, _without_nulls(value, keeps_points=False)):
                 if validator.is_valid(form):
                     return _encode(form)
+            for form in (value, sparse):
+                retyped = _retyped(form, dict(_other_forms(validator.iter_errors(form))), ())
+                if validator.is_valid(retyped):
+                    return _encode(retyped)
         except Unresolvable as error:
             raise UnwritableError(f"the schema refers to {error.ref}, which is not among its references") from None
-        failure = best_match(validator.iter_errors(sparse))
+        failure = best_match(validator.iter_errors(retyped))
         raise UnwritableError(failure.message[:200], ".".join(map(str, failure.absolute_path)))
 
     return write
+
+
+def _other_forms(errors: Iterable[Any]) -> Iterator[tuple[Path, Any]]:
+    """The text of each number where the schema wants one, and the reverse, because a CSV file cannot say which it has.
+
+    A fraction is taken only for the format decimal, as that of `chronik.Topic`: a file's 1.5 may have become 1.50.
+    """
+    for error in errors:
+        yield from _other_forms(error.context)
+        if error.validator != "type":
+            continue
+        value = error.instance
+        wanted = {error.validator_value} if isinstance(error.validator_value, str) else set(error.validator_value)
+        is_price = type(value) is Decimal and error.schema.get("format") == "decimal"
+        if "string" in wanted and (is_price or type(value) is int):
+            yield tuple(error.absolute_path), format(Decimal(value), "f")
+        elif wanted & {"integer", "number"} and isinstance(value, str) and NUMBER.fullmatch(value):
+            yield tuple(error.absolute_path), exact_json(value)
+
+
+def _retyped(value: Any, forms: Mapping[Path, Any], path: Path) -> Any:
+    if isinstance(value, dict):
+        return {name: _retyped(item, forms, (*path, name)) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_retyped(item, forms, (*path, index)) for index, item in enumerate(value)]
+    return forms.get(path, value)
 
 
 def _without_nulls(value: Any, keeps_points: bool = True) -> Any:

@@ -24,7 +24,7 @@ from chronik._sql.json_values import is_double
 from chronik._sql.loading.json_text import decoded, json_texts
 
 exact_json = msgspec.json.Decoder(float_hook=Decimal).decode
-_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
+NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 _FRACTION = re.compile(r"(?<=:\d\d)[.,](\d+)")
 _ISO_DAY = re.compile(r"\d{4}-\d\d-\d\d")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -75,7 +75,7 @@ def as_bytes(value: Any) -> bytes:
 
 
 def as_number(value: Any) -> Decimal:
-    is_number = type(value) in (int, float, Decimal) or (isinstance(value, str) and _NUMBER.fullmatch(value))
+    is_number = type(value) in (int, float, Decimal) or (isinstance(value, str) and NUMBER.fullmatch(value))
     number = Decimal(repr(value) if isinstance(value, float) else value) if is_number else None
     return number if number is not None and number.is_finite() and abs(number.adjusted()) < _EXPONENT_MAX else refuse(value, "a number")
 

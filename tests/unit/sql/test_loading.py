@@ -25,9 +25,9 @@ from chronik._kafka.records.reader import Record
 from chronik._sql.errors import SqlError
 from chronik._sql.loading import csv_rows
 from chronik._sql.loading.encoding import Encoder
-from chronik._sql.loading.files import Files
+from chronik._sql.loading.files import Files, Selection
 from chronik._sql.loading.frames import table_of
-from chronik._sql.loading.inputs import batches_of, of_relation
+from chronik._sql.loading.inputs import input_of, of_relation
 from chronik._sql.loading.json_text import json_texts
 from chronik._sql.loading.packing import BYTES, PARTS, encode_headers, pack, partitions_of
 from chronik._sql.loading.subjects import find_subject
@@ -260,13 +260,17 @@ def test_json_schema_is_checked_and_an_optional_null_is_left_out():
 # -- files --------------------------------------------------------------------------------------------------------
 
 
+def table_in(files, pattern):
+    return files.store(*files.read(Selection([str(pattern)])))
+
+
 @pytest.fixture
 def loaded(tmp_path):
     def load(content, name="a.csv", **options):
         (tmp_path / name).write_bytes(content.encode() if isinstance(content, str) else content)
         load.notes = []
         with Files(options, load.notes.append) as files:
-            return list(map(exact, values_of(files.table(str(tmp_path / name)))))
+            return list(map(exact, values_of(table_in(files, tmp_path / name))))
 
     return load
 
@@ -332,10 +336,10 @@ def test_an_option_settles_a_separator(loaded, decimal, wanted):
         ("k;a\nx;1\ny;1.234\n", "line 3, column a: '1.234' can be read in more than one way"),
         ('k,a\nx,"1,234"\n', "decimal=point or decimal=comma"),
         ("k;a\nx;1.5\ny;2.5\nz;2,5\n", "line 4, column a: '2,5' is no number with a decimal point"),
-        ("k,a\nx,1e-05\ny,0.12345678901234567891\n", "cannot hold 0.12345678901234567891"),
+        ("k,a\nx,1e-50\ny,0.12345678901234567891\n", "neither a double nor 38 digits"),
         ("k,a\n" + "x,1\n" * 200 + 'x,"1"2\n', "line 202: a quote is not closed, or text follows it"),
         ("k,a\nx,1.23457E+17\n", "a spreadsheet has rounded"),
-        ("k,a\nx,1\ny,#DIV/0!\nz,2\n", "null=#DIV/0!"),
+        ("k,a\nx,1\ny,#DIV/0!\nz,2\n", "missing=#DIV/0!"),
         ("k,a\nx,1\ny,(5)\nz,2\n", "line 3, column a: '(5)' is no plain number"),
         ("Orders\n\nk,a\nx,1\n", "skip=2"),
         ("Orders,\nk,a\nx,1\n", "skip=1"),
@@ -344,7 +348,7 @@ def test_an_option_settles_a_separator(loaded, decimal, wanted):
         ("k,a\nx,1\nk,a\ny,2\n", "line 3: the header is repeated"),
         ("k,a\nx,1\ny", "line 3: this row has 1 values"),
         ('k,a\nx,"open\ny,2\n', "a quote is not closed"),
-        ("k,K\nx,y\n", "two columns have the name k"),
+        ("k,k\nx,y\n", "two columns have the name k"),
         ("k,a\nx,1\nÖ,2\n".encode("cp1252"), "line 3: it is not UTF-8 text"),
         (b"PK\x03\x04", "workbook"),
         ("", "no header and no rows"),
@@ -462,9 +466,9 @@ def test_python_objects_of_polars_are_refused():
     frame = polars.DataFrame({"a": polars.Series([UUID(int=1)], dtype=polars.Object)})
     for data in (frame, frame.lazy()):
         with pytest.raises(SqlError, match="column a has Python objects"):
-            batches_of(data, None, print)
+            input_of(data, None, (), False)
     converted = frame.select(polars.col("a").map_elements(str, polars.String))
-    assert batches_of(converted, None, print).read_all().to_pylist() == [{"a": str(UUID(int=1))}]
+    assert input_of(converted, None, (), False).batches.read_all().to_pylist() == [{"a": str(UUID(int=1))}]
 
 
 def test_columns_in_the_names_of_folders_are_kept_or_reported(tmp_path):
@@ -476,8 +480,9 @@ def test_columns_in_the_names_of_folders_are_kept_or_reported(tmp_path):
     notes = []
     with Files({}, notes.append) as files:
         for maker in ("pandas", "polars"):
-            assert files.reader(f"{tmp_path}/{maker}/**/*.parquet").read_all().sort_by("n").to_pylist() == rows
-        assert files.reader(f"{tmp_path}/*/*.csv").read_all().to_pylist() == [{"n": 1}]
+            assert table_in(files, f"{tmp_path}/{maker}/**/*.parquet").sort_by("n").to_pylist() == rows
+        assert table_in(files, f"{tmp_path}/*/*.csv").to_pylist() == [{"n": 1, "zip": "1"}]
+        assert table_in(files, f"{tmp_path}/zip=1/*.csv").to_pylist() == [{"n": 1}]
     assert len(notes) == 1
     assert "the rows get no column zip" in notes[0]
 
@@ -486,9 +491,9 @@ def test_what_pandas_would_hide_is_refused(tmp_path):
     frame = pandas.DataFrame({"n": [5, None]}, index=pandas.RangeIndex(10, 12, name="id"))
     frame.to_parquet(tmp_path / "a.parquet")
     with Files({}, print) as files, pytest.raises(SqlError, match="has id only as an index of pandas"):
-        files.reader(f"{tmp_path}/a.parquet")
+        table_in(files, f"{tmp_path}/a.parquet")
     with pytest.raises(SqlError, match="the key n has floats"):
         Encoder(table_of(frame).schema, ["n"], None, None)
     for series in (frame["n"], polars.Series([1])):
         with pytest.raises(TypeError, match="to_frame"):
-            batches_of(series, None, print)
+            input_of(series, None, (), False)
