@@ -34,6 +34,8 @@ class AvroType:
     size: int = 0
     logical: str = ""
     """decimal, uuid, duration, date, time, timestamp or local-timestamp."""
+    connect_name: str = ""
+    """What Kafka Connect or Debezium calls the type."""
     precision: int = 0
     scale: int = 0
     """The digits after the point, of a decimal or of the seconds of a time."""
@@ -102,6 +104,7 @@ def _define(schema: dict[str, Any], namespace: str, named: dict[str, AvroType]) 
 
 def _set_logical_type(found: AvroType, schema: dict[str, Any]) -> None:
     types = f"{found.kind} {schema.get('logicalType')}"
+    found.connect_name = str(schema.get("connect.name", ""))
     precision = schema.get("precision")
     scale = schema.get("scale", 0)
     if types in _LOGICAL:

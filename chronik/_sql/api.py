@@ -58,6 +58,7 @@ def sql(
     last: int | None = None,
     sample: int | None = SAMPLE_RECORDS,
     tables: Mapping[str, Any] = {},
+    types: Mapping[str, str] = {},
     **connection: Unpack[Connection],
 ) -> DuckDBPyRelation:
     """Query topics as tables: `chronik.sql("select status, count(*) from orders group by 1").fetchall()`.
@@ -71,11 +72,12 @@ def sql(
         last: only so many of the newest records of each topic.
         sample: so many records determine the columns of JSON without a schema; None: all.
         tables: further tables by name, such as DataFrames and other results.
+        types: the types of fields, in place of inferred ones: `{"amount": "decimal(18, 2)", "items.due": "date"}`.
         connection: bootstrap_servers, registry, user, password, sasl_mechanism, tls_ca, tls_cert, command_config, context, timeout (seconds).
             By default the cluster of `CHRONIKCTL_*` or the current context, then that of `CHRONIK_URL`, or else the local one.
     """
     _check_extra()
-    window = Window(_moment_ms(since), last, sample)
+    window = Window(_moment_ms(since), last, sample, types=types)
     source, patience_s = _connect(connection)
     return run(source, query, params, window, tables, patience_s)
 
@@ -112,6 +114,7 @@ def read_topic(
     sample: int | None = SAMPLE_RECORDS,
     after: str | None = None,
     schema: pa.Schema | None = None,
+    types: Mapping[str, str] = {},
     **connection: Unpack[Connection],
 ) -> TopicReader:
     """Read a topic as Arrow batches, one at a time: `polars.DataFrame(chronik.read_topic("orders", since="1h"))`.
@@ -123,27 +126,33 @@ def read_topic(
         columns: only these; the others are not converted.
         where: only rows that match, such as `pyarrow.compute.field("_partition") == 3`.
         after: the `position` of an earlier reader. Only the records after it are read. Raises GapError if some of them are gone.
-        schema: the columns and their types, in place of inferred ones; for example the `schema` of an earlier reader.
+        schema: the columns and their types, in place of inferred ones; for example the `schema` of an earlier reader. It overrules `types`.
     """
     _check_extra()
     import pyarrow as pa
 
+    from chronik._sql.hints import unused_hint
     from chronik._sql.table import Table, explain_missing
-    from chronik._sql.topic_reader import TopicReader, columns_for
+    from chronik._sql.topic_reader import UNDECIDED, TopicReader, columns_for
 
     if schema is not None and not isinstance(schema, pa.Schema):
         raise TypeError(f"schema is a {type(schema).__name__}, but must be a pyarrow.Schema")
-    window = Window(_moment_ms(since), last, sample, None if after is None else Position.parse(after))
+    if schema is not None and schema.metadata == UNDECIDED:
+        schema = None
+    window = Window(_moment_ms(since), last, sample, None if after is None else Position.parse(after), types)
+    report = Report(_warner(2))
     source, patience_s = _connect(connection)
     try:
         topics = source.topics()
         if topic not in topics:
             raise explain_missing(source, topic, topics)
-        table = Table(Link(source, patience_s), Report(_warner(2)), topic, window, schema)
+        table = Table(Link(source, patience_s), report, topic, window, schema)
     except GapError as error:
         raise GapError(f"{error}. To go on nevertheless, read without after=") from None
     except SqlError as error:
         raise _for_python(error) from None
+    for path in sorted(types.keys() - table.hinted_paths) if schema is None and not table.is_undecided else ():
+        report.note(unused_hint(path))
     whole = table.schema if schema is None else schema
     names = [columns] if isinstance(columns, str) else whole.names if columns is None else columns
     for name in names:
@@ -152,7 +161,8 @@ def read_topic(
             advice = f"did you mean {nearest[0]}?" if nearest else f"it has {', '.join(whole.names)}"
             raise SqlError("query", f"topic {topic} has no column {name}; {advice}")
     own_names = columns_for(whole, table.schema)
-    return TopicReader(table, [own_names[name] for name in names], pa.schema(map(whole.field, names)), where)
+    notes = UNDECIDED if schema is None and table.is_undecided else None
+    return TopicReader(table, [own_names[name] for name in names], pa.schema(map(whole.field, names), notes), where)
 
 
 def write_topic(

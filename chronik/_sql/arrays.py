@@ -17,9 +17,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from chronik._sql import far_times, json_values
+from chronik._formats.numbers import decimal_of
+from chronik._sql import far_times, json_values, texts
+from chronik._sql.connect_types import VARIABLE_DECIMAL_IN_AVRO
 from chronik._sql.json_values import Literal, Moment, is_double, number_of
-from chronik._sql.types import DIGITS_MAX, JSON, NULL, TIME_MS_MAX, TIME_MS_MIN, for_sql, unify
+from chronik._sql.types import DIGITS_MAX, JSON, NULL, TIME_MS_MAX, TIME_MS_MIN, UUID, for_sql, unify
 
 Problems = dict[int, str]
 """By index of a value: the path inside it, such as ".city", then ": " and what does not fit."""
@@ -30,6 +32,7 @@ _ARROW_ERRORS = (pa.ArrowException, OverflowError, ValueError, TypeError)
 _DOUBLES = msgspec.json.Decoder(list[float | None])
 _LONG_NUMBER = re.compile(rb"[0-9.]{16}|[eE]")
 """Every number with at most 15 digits and without an exponent survives as a double."""
+_NUMBER = re.compile(texts.NUMBER)
 _DAY_MS = 86_400_000
 _PER_MS = {"ms": 1, "us": 1000, "ns": 1_000_000}
 
@@ -46,8 +49,10 @@ def convert(values: Sequence[Any], own: pa.DataType, column: pa.DataType) -> tup
         return _maps(values, own, column)
     if types.is_list(column) and (own == JSON or types.is_list(own)):
         return _lists(values, own, column)
-    if own == JSON:
+    if own == JSON or (own == pa.string() and texts.is_read_from_text(column)):
         return _from_json(values, column)
+    if own == VARIABLE_DECIMAL_IN_AVRO and types.is_decimal(column):
+        return _one_by_one(values, column, lambda one: _exact_number(_variable_decimal(one), column))
     return _from_typed(values, own, column)
 
 
@@ -110,6 +115,8 @@ def _structs(values: Sequence[Any], own: pa.DataType, column: pa.DataType) -> tu
         child, inner = convert([one.get(name) for one in objects], own_type(own, name), field.type)
         children.append(child)
         problems |= {index: f".{name}{text}" for index, text in inner.items()}
+    if not children:
+        return pa.array([{} if type(one) is dict else None for one in values], column), problems
     return pa.StructArray.from_arrays(children, fields=list(for_sql(column)), mask=mask), problems
 
 
@@ -144,9 +151,9 @@ def _of_parents(containers: Sequence[Any], problems: Problems) -> Problems:
 
 def _json(values: Sequence[Any], own: pa.DataType) -> tuple[pa.Array, Problems]:
     is_typed = own != JSON
-    texts = [None if one is None else _json_text(one, is_typed) for one in values]
-    problems = {index: ": it is nested too deeply" for index, one in enumerate(values) if one is not None and texts[index] is None}
-    return pa.ExtensionArray.from_storage(JSON, pa.array(texts, pa.binary()).cast(pa.string())), problems
+    found = [None if one is None else _json_text(one, is_typed) for one in values]
+    problems = {index: ": it is nested too deeply" for index, one in enumerate(values) if one is not None and found[index] is None}
+    return pa.ExtensionArray.from_storage(JSON, pa.array(found, pa.binary()).cast(pa.string())), problems
 
 
 def _json_text(value: Any, is_typed: bool) -> bytes | None:
@@ -162,10 +169,12 @@ def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Pr
         if found is not None:
             return pa.array(found, column), {}
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
-    if column == pa.float32() or types.is_decimal(column):
+    if column == pa.float32():
         return _one_by_one(values, column, lambda one: _exact_number(one, column))
-    if types.is_temporal(column):
-        return _moments(values, column) if Moment in set(map(type, values)) else _times_from_text(values, column)
+    if types.is_temporal(column) and Moment in set(map(type, values)):
+        return _moments(values, column)
+    if texts.is_read_from_text(column):
+        return _from_texts(values, column)
     kind = _python_type(column)
     if column == pa.string() or set(map(type, values)) <= {kind, _NONE}:  # Arrow takes no other JSON value for a string
         try:
@@ -179,7 +188,7 @@ def _from_json(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Pr
 
 def _moments(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Problems]:
     """Each has the type that the schema of its record gave it."""
-    array, problems = _times_from_text([None if type(one) is Moment else one for one in values], column)
+    array, problems = _from_texts([None if type(one) is Moment else one for one in values], column)
     for own in {one.type for one in values if type(one) is Moment}:
         part, found = _from_typed([one.number if type(one) is Moment and one.type == own else None for one in values], own, column)
         array = pc.coalesce(array, part)
@@ -187,18 +196,33 @@ def _moments(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Prob
     return array, problems
 
 
-def _times_from_text(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Problems]:
-    """Only ISO 8601 fits, with a zone if the column has one. JSON does not say what a number means."""
+def _from_texts(values: Sequence[Any], column: pa.DataType) -> tuple[pa.Array, Problems]:
+    """A number fits only a decimal, because JSON does not say which time it means."""
     try:
-        return pa.array(values, pa.string()).cast(column), {}
+        return texts.parsed(pa.array(values, pa.string()), column), {}
     except _ARROW_ERRORS:
-        return _one_by_one(values, column, lambda one: _time_from_text(one, column))
+        pass
+    if types.is_decimal(column):
+        return _one_by_one(values, column, lambda one: _exact_number(_as_number(one), column))
+    return _one_by_one(values, column, lambda one: _from_text(one, column))
 
 
-def _time_from_text(value: Any, column: pa.DataType) -> pa.Scalar | None:
+def _from_text(value: Any, column: pa.DataType) -> Any:
     try:
-        return pa.scalar(value, pa.string()).cast(column)
+        found = texts.parsed(pa.array([value], pa.string()), column)[0]
     except _ARROW_ERRORS:
+        return None
+    return found.as_py().bytes if column == UUID else found
+
+
+def _as_number(value: Any) -> Any:
+    return Decimal(value) if type(value) is str and _NUMBER.fullmatch(value) else value
+
+
+def _variable_decimal(value: dict[str, Any]) -> Decimal | None:
+    try:
+        return decimal_of(value["value"], value["scale"])
+    except (ValueError, ArithmeticError):
         return None
 
 
@@ -235,6 +259,8 @@ def _exact_number(value: Any, column: pa.DataType) -> int | float | Decimal | No
 def _from_typed(values: Sequence[Any], own: pa.DataType, column: pa.DataType) -> tuple[pa.Array, Problems]:
     if own == far_times.NANOSECONDS and column in (far_times.MICROSECONDS, pa.string()):
         return _one_by_one(values, column, far_times.as_text if column == pa.string() else far_times.as_microseconds)
+    if types.is_temporal(own) and types.is_integer(column):
+        own = pa.int64()  # a table of 0.5.0 has such columns for the times of Debezium
     if types.is_nested(own) or types.is_nested(column) or unify(own, column) == JSON:
         return _one_by_one(values, column, lambda _: None)
     try:
@@ -299,7 +325,7 @@ def _one_by_one(values: Sequence[Any], column: pa.DataType, exact: Callable[[Any
 def _misfit(value: Any, column: pa.DataType) -> str:
     text = (_json_text(value, is_typed=True) or b"a deeply nested value").decode()
     shown = text if len(text) <= SHOWN_CHARS else f"{text[:SHOWN_CHARS]}…"
-    return f": {shown} does not fit the type {_type_name(column)}"
+    return f": {shown} does not fit the type {type_name(column)}"
 
 
 _TYPE_NAMES = {
@@ -310,10 +336,12 @@ _TYPE_NAMES = {
     "string": "VARCHAR",
     "binary": "BLOB",
     "bool": "BOOLEAN",
+    str(JSON): "JSON",
+    str(UUID): "UUID",
 }
 
 
-def _type_name(column: pa.DataType) -> str:
+def type_name(column: pa.DataType) -> str:
     if types.is_decimal(column):
         return f"DECIMAL({column.precision},{column.scale})"
     name = str(column)

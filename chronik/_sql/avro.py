@@ -6,6 +6,7 @@ Dates and times stay numbers here. A union of several types is a struct with a f
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -14,6 +15,8 @@ import pyarrow as pa
 from chronik._formats import avro_reader, numbers
 from chronik._formats.avro import AvroType
 from chronik._formats.avro_reader import Read, converted
+from chronik._formats.text_types import Meanings
+from chronik._sql import connect_types
 from chronik._sql.json_values import from_typed
 from chronik._sql.types import DEPTH_MAX, DIGITS_MAX, JSON, NULL
 
@@ -25,6 +28,7 @@ _TIMES = {
     ("date", 0): pa.date32(),
     ("time", 3): pa.time32("ms"),
     ("time", 6): pa.time64("us"),
+    ("time", 9): pa.time64("ns"),
     **{("timestamp", digits): pa.timestamp(unit, "UTC") for digits, unit in _UNITS.items()},
     **{("local-timestamp", digits): pa.timestamp(unit) for digits, unit in _UNITS.items()},
 }
@@ -74,6 +78,9 @@ class AvroSchema:
     def with_unions(self, unions: frozenset[str]) -> AvroSchema:
         """Reads a single type at these places as a branch, so that its values are where those of a version with the union are."""
         return self if unions <= self.unions else AvroSchema(self._root, unions)
+
+    def meanings(self) -> Meanings | str | None:
+        return _meanings(self._root, ())
 
     def type_names(self, bodies: Sequence[bytes]) -> list[str | None]:
         """The full name of each value's type. That of a union is the name of its branch."""
@@ -171,7 +178,30 @@ def _scalar(avro: AvroType) -> Compiled:
         read = converted(read, lambda data: numbers.decimal_of(data, avro.scale))
         return _as_json(read) if avro.scale > DIGITS_MAX else Compiled(pa.decimal128(min(avro.precision, DIGITS_MAX), avro.scale), read)
     flat = None if avro.kind in ("null", "fixed") else Flat(avro.kind, avro.symbols)
+    avro = with_logical_time(avro)
     return Compiled(_TIMES.get((avro.logical, avro.scale), _SCALARS[avro.kind]), read, flat)
+
+
+def with_logical_time(avro: AvroType) -> AvroType:
+    """Debezium names its dates and times only in a property of Kafka Connect."""
+    kind = connect_types.TIMES.get(avro.connect_name)
+    if kind is None or avro.logical or avro.kind != ("int" if kind.bit_width == 32 else "long"):
+        return avro
+    logical, scale = next(name for name, one in _TIMES.items() if one == kind)
+    return replace(avro, logical=logical, scale=scale)
+
+
+def _meanings(avro: AvroType, around: tuple[AvroType, ...]) -> Meanings | str | None:
+    """Of the types of Debezium that are no numbers. A schema that has compiled is small enough to be spelled out."""
+    if avro.name == connect_types.VARIABLE_DECIMAL:
+        return "decimal"
+    if avro.kind == "record" and avro not in around:
+        fields = {name: _meanings(one, (*around, avro)) for name, one in avro.fields.items()}
+        return {name: one for name, one in fields.items() if one}
+    inner = list(avro.non_null_branches().values())
+    if avro.kind in ("array", "union") and len(inner) == 1:
+        return _meanings(inner[0], around)
+    return connect_types.MEANINGS.get(avro.connect_name)
 
 
 def _in_field(name: str, read: Read) -> Read:

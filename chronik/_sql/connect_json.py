@@ -14,29 +14,15 @@ from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 import msgspec
-import pyarrow as pa
 
-from chronik._sql import json_values
+from chronik._formats.text_types import Meanings
+from chronik._sql import connect_types, json_values
 from chronik._sql.json_values import Literal, Moment, number_of
-from chronik._sql.shapes import SCALE_MIN
+from chronik._sql.types import SCALE_MIN
 
 SCALE_MAX = 1000
 SCHEMAS_MAX = 256
 _ENVELOPE = re.compile(rb'"schema"\s*:\s*\{')
-_CONNECT = "org.apache.kafka.connect.data."
-_DEBEZIUM = "io.debezium.time."
-_TIMES = {
-    f"{_CONNECT}Date": pa.date32(),
-    f"{_CONNECT}Time": pa.time32("ms"),
-    f"{_CONNECT}Timestamp": pa.timestamp("ms", "UTC"),
-    f"{_DEBEZIUM}Date": pa.date32(),
-    f"{_DEBEZIUM}Time": pa.time32("ms"),
-    f"{_DEBEZIUM}MicroTime": pa.time64("us"),
-    f"{_DEBEZIUM}NanoTime": pa.time64("ns"),
-    f"{_DEBEZIUM}Timestamp": pa.timestamp("ms"),
-    f"{_DEBEZIUM}MicroTimestamp": pa.timestamp("us"),
-    f"{_DEBEZIUM}NanoTimestamp": pa.timestamp("ns"),
-}
 _EXAMPLES = {"string": "", "bytes": "", "boolean": False, "float": Literal(b"0.5"), "double": Literal(b"0.5")}
 _EXAMPLES |= {f"int{bits}": 0 for bits in (8, 16, 32, 64)}
 
@@ -44,10 +30,14 @@ Convert = Callable[[Any], Any]
 
 
 class _Compiled(NamedTuple):
-    """`example`: a value of the schema with all its fields. `convert`: None if there is nothing to convert."""
+    """`example`: a value of the schema with all its fields. `convert`: None if there is nothing to convert.
+
+    `meanings`: of its texts; see `text_types`.
+    """
 
     example: Any
     convert: Convert | None = None
+    meanings: Meanings | str | None = None
 
 
 class _Envelope(msgspec.Struct):
@@ -69,10 +59,11 @@ def decoder(wanted: Collection[str] | None) -> Callable[[bytes], Any]:
     return _decode_payload if wanted is not None and set(wanted) == {"payload"} else _decode_whole
 
 
-def examples(values: Sequence[Any]) -> Iterator[dict[str, Any]]:
-    """One value for each schema among decoded objects. It gives a type also to fields that are null in all of them, such as `before`."""
+def examples(values: Sequence[Any]) -> Iterator[tuple[dict[str, Any], Meanings]]:
+    """One value for each schema among decoded objects, with its meanings. It gives a type also to fields that are null in all, such as `before`."""
     for text in {json_values.encode(one.get("schema")): None for one in values if "payload" in one}:
-        yield {"payload": _of_text(text).example}
+        compiled = _of_text(text)
+        yield {"payload": compiled.example}, {"payload": compiled.meanings}
 
 
 def _decode_payload(data: bytes) -> dict[str, Any]:
@@ -102,25 +93,27 @@ def _of_text(text: bytes) -> _Compiled:
 
 def _compile(schema: dict[str, Any]) -> _Compiled:
     name = schema.get("name")
-    if name in _TIMES:
-        kind = _TIMES[name]
+    if name in connect_types.TIMES:
+        kind = connect_types.TIMES[name]
         return _Compiled(Moment(0, kind), lambda value: Moment(value, kind) if type(value) is int else value)
-    if name == f"{_CONNECT}Decimal":
+    if name == connect_types.DECIMAL:
         convert = partial(_decimal, int(schema["parameters"]["scale"]))
         return _Compiled(convert("AA=="), convert)
-    if name == "io.debezium.data.VariableScaleDecimal":
+    if name == connect_types.VARIABLE_DECIMAL:
         return _Compiled(Decimal(f"0e-{SCALE_MIN}"), _variable_decimal)
     if schema["type"] == "struct":
         fields = {one["field"]: _compile(one) for one in schema["fields"]}
         converts = {field: one.convert for field, one in fields.items() if one.convert is not None}
-        return _Compiled({field: one.example for field, one in fields.items()}, partial(_struct, converts) if converts else None)
+        example = {field: one.example for field, one in fields.items()}
+        meanings = {field: one.meanings for field, one in fields.items() if one.meanings}
+        return _Compiled(example, partial(_struct, converts) if converts else None, meanings)
     if schema["type"] == "array":
         item = _compile(schema["items"])
-        return _Compiled([item.example], item.convert and partial(_items, item.convert))
+        return _Compiled([item.example], item.convert and partial(_items, item.convert), item.meanings)
     if schema["type"] == "map":
         item = _compile(schema["values"])
         return _Compiled(None, item.convert and partial(_entries, item.convert))
-    return _Compiled(_EXAMPLES.get(schema["type"]))
+    return _Compiled(_EXAMPLES.get(schema["type"]), meanings=connect_types.MEANINGS.get(name or ""))
 
 
 def _struct(converts: dict[str, Convert], value: Any) -> Any:

@@ -15,6 +15,7 @@ from uuid import uuid4
 import duckdb
 
 from chronik._sql.errors import SqlError
+from chronik._sql.hints import unused_hint
 from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.loading.pointer import check_writes_no_topic
 from chronik._sql.names import Mention, Name, defines, mentions, selects_whole_rows, split_statements, table_names
@@ -162,6 +163,7 @@ class Engine:
         self._mentions += named
         self._register(views, writes_json=_COPY_TO_JSON.match(statement) is not None)
         self._note_cuts(uses, views, named)
+        self._note_unused_types()
         if _DEFINITION.match(statement):
             self._in_definitions = views
             self._defined_mentions += named
@@ -179,7 +181,7 @@ class Engine:
     def _window_of(self, use: _Use, views: Mapping[str, _Use]) -> Window:
         """Beside other topics, `latest` is for looking up keys, whose records may be of any age."""
         is_lookup = use.is_latest and not all(one.is_latest for one in views.values())
-        return Window(sample=self.window.sample) if is_lookup else self.window
+        return Window(sample=self.window.sample, types=self.window.types) if is_lookup else self.window
 
     def _note_cuts(self, uses: list[_Use], views: Mapping[str, _Use], named: list[Mention]) -> None:
         """Report where the window takes records from more than the one list of events that a user has in mind."""
@@ -194,6 +196,11 @@ class Engine:
                 f"since or last limits each topic of the query, so older records of {' and '.join(topics)} are not matched. "
                 "To limit only one, write `where _timestamp > …`, or look keys up in latest(TOPIC), which is read whole"
             )
+
+    def _note_unused_types(self) -> None:
+        used = {path for table in self._tables.values() for path in table.hinted_paths}
+        for path in sorted(self.window.types.keys() - used) if self._tables else ():
+            self._report.note(unused_hint(path))
 
     def add_table(self, name: str, table: object) -> None:
         """A DataFrame, an Arrow table or a relation. It hides a topic of that name."""

@@ -11,7 +11,10 @@ from pyarrow import types
 from chronik._sql.columns import column_names
 from chronik._sql.errors import SqlError
 from chronik._sql.inference import Form
-from chronik._sql.types import JSON, NULL, sql_names
+from chronik._sql.texts import uuid_texts
+from chronik._sql.types import JSON, NULL, UUID, sql_names
+
+_PLAIN = (JSON, UUID, pa.float32(), pa.float64(), pa.bool_(), pa.date32())
 
 
 def is_text(kind: pa.DataType) -> bool:
@@ -72,7 +75,7 @@ def _reading_type(kind: pa.DataType, inferred: pa.DataType, path: str) -> pa.Dat
     if types.is_timestamp(kind) and kind.unit != "s":
         return pa.timestamp(kind.unit, kind.tz and "UTC")
     is_time = types.is_time(kind) and kind.unit != "s"
-    if is_time or types.is_integer(kind) or types.is_decimal128(kind) or kind in (JSON, pa.float32(), pa.float64(), pa.bool_(), pa.date32()):
+    if is_time or types.is_integer(kind) or types.is_decimal128(kind) or kind in _PLAIN:
         return kind
     raise SqlError("query", f"the schema gives {path} the type {kind}, which no column of a topic can have; see `reader.schema` for one that fits")
 
@@ -81,6 +84,10 @@ def fitted(array: pa.Array, kind: pa.DataType) -> pa.Array:
     """`array` with the type `kind`. Fields of structs are matched by their place, where a cast would use their names. Raises ArrowException."""
     if array.type == kind:
         return array
+    if array.type == UUID and is_text(kind):
+        return fitted(uuid_texts(array), kind)
+    if array.type == pa.struct([]) and is_text(kind):
+        return pc.if_else(array.is_valid(), pa.scalar("{}", kind), None)
     if isinstance(array, pa.ExtensionArray):
         return fitted(array.storage, kind)
     if isinstance(kind, pa.BaseExtensionType):

@@ -5,15 +5,18 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from functools import reduce
+from typing import Any
 
 import pyarrow as pa
 
 from chronik._sql import connect_json
 from chronik._sql.arrays import Problems
+from chronik._sql.avro import AvroSchema
 from chronik._sql.decoding import Framed, Part, decode, is_utf8, split_by_schema
 from chronik._sql.errors import SqlError
 from chronik._sql.far_times import FarTimes
 from chronik._sql.json_schema import JsonSchema
+from chronik._sql.meanings import Meaning
 from chronik._sql.protobuf import ProtobufMessage, ProtobufSchema
 from chronik._sql.records import Records
 from chronik._sql.shapes import Shape
@@ -47,19 +50,32 @@ class Inference:
         self._part = part
         self._shape = Shape()
         self._times = FarTimes()
+        self._meaning = Meaning()
         self._seen: dict[Writer, None] = {}
         self._count = 0
         self._framed = 0
         self._decoded = 0
         self._decoded_framed = 0
         self._is_text = True
+        self.is_utf8 = True
         self._known_ids: set[bytes] = set()
         self._unknown_ids: set[bytes] = set()
         self._failure = ""
 
+    @property
+    def has_values(self) -> bool:
+        return self._count > 0
+
+    @property
+    def is_mostly_decoded(self) -> bool:
+        return 2 * self._decoded > self._count
+
     def add(self, records: Records) -> None:
+        if self._part == "value":
+            self._meaning.declare_from_headers(records)
         for framed in split_by_schema(records, self._part):
             self._count += len(framed.indexes)
+            self.is_utf8 = self.is_utf8 and is_utf8(b"\n".join([framed.schema_id, *framed.bodies]))
             self._is_text = self._is_text and not framed.schema_id and _is_text(b"\n".join(framed.bodies))
             if framed.schema_id and self._is_known(framed):
                 self._decoded_framed += self._decode(framed)
@@ -89,18 +105,30 @@ class Inference:
         count = 0
         for group in decode(self._writers, framed, None, problems):
             count += len(group.values)
-            if group.values:
+            if group.values and group.writer not in self._seen:
                 self._seen[group.writer] = None
+                self._declare_meanings(group.writer)
             if isinstance(group.writer, JsonSchema):
                 self._shape.add(group.values)
             else:
                 self._times.add(group.values, group.writer.type)
             if group.writer is PLAIN_JSON:
-                self._shape.add(list(connect_json.examples(group.values)))
+                self._add_examples(group.values)
+            self._meaning.add(group.values, group.writer.type)
         if framed.schema_id and problems:
             self._failure = self._failure or next(iter(problems.values())).removeprefix(": ")
         self._decoded += count
         return count
+
+    def _add_examples(self, values: list[Any]) -> None:
+        for example, meanings in connect_json.examples(values):
+            self._shape.add([example])
+            self._meaning.declare(meanings)
+
+    def _declare_meanings(self, writer: Writer) -> None:
+        """Only of schemas whose records were seen, because these can refute them."""
+        if isinstance(writer, AvroSchema | JsonSchema) and self._part == "value":
+            self._meaning.declare(writer.meanings())
 
     def form(self) -> Form:
         is_enough = self._decoded == self._count if self._part == "key" else 2 * self._decoded >= self._count
@@ -144,7 +172,8 @@ class Inference:
                 writer.declare(declared)
                 writer.declare(self._shape)
         types = [writer.type for writer in writers if not isinstance(writer, JsonSchema)]
-        return self._times.widened(reduce(unify, [*types, _in_order_of(declared.type(), self._shape.type())], NULL))
+        unified = reduce(unify, [*types, _in_order_of(declared.type(), self._shape.type())], NULL)
+        return self._meaning.typed(self._times.widened(unified))
 
 
 def _in_order_of(declared: pa.DataType, inferred: pa.DataType) -> pa.DataType:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 from urllib.parse import unquote
 
+from chronik._formats.text_types import Meanings
 from chronik._sql import json_values
 from chronik._sql.json_values import Literal
 from chronik._sql.shapes import Shape
@@ -13,6 +14,7 @@ from chronik._sql.types import JSON
 
 STEPS_MAX = 100_000
 _KINDS = {"object": dict, "array": list, "string": str, "boolean": bool, "integer": int, "number": Literal}
+_FORMATS = {"decimal": "decimal", "date-time": "timestamp", "date": "date", "time": "time", "uuid": "uuid"}
 _ALTERNATIVES = ("allOf", "anyOf", "oneOf")
 
 
@@ -27,6 +29,12 @@ class JsonSchema:
 
     def declare(self, shape: Shape) -> None:
         _Walk(self._references).visit(shape, self._document, self._document, ())
+
+    def meanings(self) -> Meanings | str | None:
+        """What the keyword `format` says."""
+        shape = Shape()
+        self.declare(shape)
+        return shape.meanings()
 
     def type_names(self, bodies: Sequence[bytes]) -> list[str | None]:
         """The title of the schema, for each value."""
@@ -53,6 +61,7 @@ class _Walk:
         around = (*around, id(schema))
         shape.kinds.update(_KINDS[name] for name in _listed(schema.get("type")) if isinstance(name, str) and name in _KINDS)
         shape.add(_listed(schema.get("enum")) + _listed([schema["const"]] if "const" in schema else None))
+        shape.meaning = _FORMATS.get(str(schema.get("format")), shape.meaning)
         if isinstance(schema.get("$ref"), str):
             self.visit(shape, *self._resolve(schema["$ref"], document), around)
         for keyword in _ALTERNATIVES:

@@ -10,17 +10,16 @@ from typing import Any
 
 import pyarrow as pa
 
+from chronik._formats.text_types import Meanings
 from chronik._sql.arrays import doubles
 from chronik._sql.json_values import Literal, Moment, is_double, number_of
-from chronik._sql.types import DEPTH_MAX, DIGITS_MAX, JSON, NULL, decimal, unify
+from chronik._sql.types import DEPTH_MAX, DIGITS_MAX, JSON, NULL, SCALE_MIN, decimal, unify
 
 FIELDS_MAX = 200
 TOP_FIELDS_MAX = 2000
 """An object with more names uses them as data, and is JSON."""
 NESTED_FIELDS_MAX = 1000
 """The same, for the names at all levels of a nested object."""
-SCALE_MIN = 9
-"""A decimal gets at least so many digits after the point if there is room, for values after the sample."""
 _INT64 = range(-(1 << 63), 1 << 63)
 
 
@@ -29,6 +28,7 @@ class Shape:
 
     def __init__(self, depth: int = 0) -> None:
         self.kinds: set[type] = set()
+        self.meaning: str | None = None
         self._depth = depth
         self._is_open = depth > DEPTH_MAX
         self._fields: dict[str, Shape] = {}
@@ -137,6 +137,13 @@ class Shape:
         if self.kinds <= {int, Literal, Decimal}:
             return pa.float64() if self._fits_double else self._decimal()
         return JSON
+
+    def meanings(self) -> Meanings | str | None:
+        """What a schema has declared for texts, here and inside."""
+        if self._item is not None:
+            return self._item.meanings()
+        fields = {name: field.meanings() for name, field in self._fields.items()}
+        return self.meaning or {name: one for name, one in fields.items() if one}
 
     def _size(self) -> int:
         inner = [*self._fields.values(), *filter(None, [self._item])]

@@ -18,6 +18,7 @@ from pyarrow.fs import LocalFileSystem
 from chronik._sql import fixing, reading
 from chronik._sql.columns import OF_SCHEMA, POSITION, VALUE_BYTES, Columns, content_of
 from chronik._sql.errors import SqlError
+from chronik._sql.hints import hinted, parse_hints, paths_of
 from chronik._sql.inference import Inference
 from chronik._sql.link import Link
 from chronik._sql.new_fields import NewFields
@@ -47,6 +48,7 @@ class Table:
         self._link = link
         self._report = report
         self._window = window
+        hints = parse_hints(window.types)
         is_continued = window.after is not None  # the next read returns what a transaction hides from this one
         self._topic: Topic = link.with_retries(link.source.describe, name) if is_continued else _describe(link, report, name)
         self._spans = reading.spans_of(link, self._topic, window)
@@ -67,7 +69,11 @@ class Table:
         self.is_all_sampled = (
             window.sample is None or sum(one.last_stable_offset - one.log_start_offset for one in self._topic.ranges) <= window.sample
         )
-        forms = keys.form(), values.form()
+        value = values.form()
+        forms = keys.form(), replace(value, type=hinted(value.type, hints))
+        self.hinted_paths = hints.keys() & set(paths_of(value.type)) if hints else set()
+        self.is_undecided = not values.has_values and not value.is_decoded
+        """No record has said yet which columns the topic has."""
         if fixed is not None:
             value = fixing.value_form(content_of(fixed), forms[1])
             forms = fixing.key_form(fixed, forms[0]), replace(value, has_schemas=bool(OF_SCHEMA.keys() & fixed.names))

@@ -13,6 +13,8 @@ from chronik._sql.fixing import fitted
 from chronik._sql.position import Position
 from chronik._sql.table import Table
 
+UNDECIDED = {b"chronik.undecided": b"yes"}
+"""The metadata of a schema for which there were no records. Passed to a later reader, it fixes no columns."""
 _PLACE = ("_partition", "_offset")
 
 

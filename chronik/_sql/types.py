@@ -13,11 +13,16 @@ from pyarrow import types
 
 JSON = pa.json_()
 NULL = pa.null()
+UUID = pa.uuid()
 TIMESTAMP_MS = pa.timestamp("ms", "UTC")
 TIME_MS_MAX = 253_402_300_799_999
 """The end of the year 9999. Python's datetime cannot hold later times."""
 TIME_MS_MIN = -62_135_596_800_000
 DIGITS_MAX = 38
+SCALE_MIN = 9
+"""A decimal gets at least so many digits after the point if there is room, for values after the sample."""
+DECIMALS = [pa.decimal128(DIGITS_MAX, scale) for scale in (SCALE_MIN, 18, 28, 32, 0)]
+"""For decimals whose scale nobody has declared, in the order of preference. Python divides with 28 digits."""
 DEPTH_MAX = 20
 """Values that are nested deeper are JSON."""
 _UNITS = ("s", "ms", "us", "ns")
@@ -79,6 +84,19 @@ def settled(kind: pa.DataType) -> pa.DataType:
     return JSON if kind == NULL else kind
 
 
+def innermost(kind: pa.DataType) -> pa.DataType:
+    """The type inside lists and maps."""
+    while types.is_list(kind) or types.is_map(kind):
+        kind = kind.item_type if types.is_map(kind) else kind.value_type
+    return kind
+
+
+def with_innermost(kind: pa.DataType, inner: pa.DataType) -> pa.DataType:
+    if types.is_map(kind):
+        return pa.map_(kind.key_type, with_innermost(kind.item_type, inner))
+    return pa.list_(with_innermost(kind.value_type, inner)) if types.is_list(kind) else inner
+
+
 def for_sql(kind: pa.DataType) -> pa.DataType:
     """`kind` with the names that its fields have in SQL."""
     if types.is_struct(kind):
@@ -93,8 +111,7 @@ def for_sql(kind: pa.DataType) -> pa.DataType:
 
 def renamed_fields(path: tuple[str, ...], kind: pa.DataType) -> Iterator[tuple[tuple[str, ...], str]]:
     """The fields inside `kind` that `for_sql` renames: their path in SQL, which begins with `path`, and their name in the data."""
-    while types.is_list(kind) or types.is_map(kind):
-        kind = kind.item_type if types.is_map(kind) else kind.value_type
+    kind = innermost(kind)
     if types.is_struct(kind):
         for name, field in zip(sql_names(kind.names), kind, strict=True):
             if name != field.name:

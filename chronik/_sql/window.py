@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from chronik._sql.errors import SqlError
 from chronik._sql.position import Position
@@ -15,12 +16,14 @@ class Window:
     """`since_ms`: only records with at least this timestamp. `last`: only so many of the newest records; with `since_ms`, of those.
 
     `sample`: about so many records determine the columns of a topic; None: all. `after`: only the records from this position on.
+    `types`: by the path of a field, the name of the type that the user gives it.
     """
 
     since_ms: int | None = None
     last: int | None = None
     sample: int | None = SAMPLE_RECORDS
     after: Position | None = None
+    types: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     def __post_init__(self) -> None:
         if self.after is not None and (self.since_ms is not None or self.last is not None):

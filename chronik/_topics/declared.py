@@ -42,6 +42,9 @@ class Declared:
     def has_fields(self) -> bool:
         return self.has(Mapping) or any(self._fields)
 
+    def field_names(self) -> list[str]:
+        return list({name: None for fields in self._fields for name in fields})
+
     def inside(self, name: str | None) -> Declared:
         """Those of a field; with None, of the items of a list or map."""
         return Declared(inner for one, fields in zip(self._annotations, self._fields, strict=True) for inner in _inside(one, fields, name))

@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Generic, TypeVar
 from uuid import UUID
 
+from chronik._formats.text_types import TYPES_HEADER
 from chronik._kafka.holds import held_until_ms
 from chronik._kafka.record_ids import ID_HEADER, id_of
 from chronik._kafka.records.reader import Record as KafkaRecord
@@ -36,7 +37,7 @@ class Record(Generic[T_co]):
     Attributes:
         value: of the topic's type.
         key: as text, also if it was sent as a number or UUID.
-        headers: by name. If a name is repeated, its last value. The header `chronik.id` is left out.
+        headers: by name. If a name is repeated, its last value. The headers `chronik.id` and `chronik.types` are left out.
         topic: the name of its topic.
         partition: the number of its partition.
         offset: its place in the partition. It does not identify the value: a resent value has a new offset, and a restored topic uses offsets again.
@@ -97,6 +98,7 @@ def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt:
     record: Record[T] = object.__new__(Record)
     headers = headers_of(stored)
     headers.pop(ID_HEADER, None)
+    headers.pop(TYPES_HEADER, None)
     fields = {
         "value": value,
         "key": None if stored.key is None else stored.key.decode(errors=_LOSSLESS),

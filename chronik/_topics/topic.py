@@ -11,6 +11,7 @@ from types import UnionType
 from typing import Any, Generic, TypeVar, cast
 
 from chronik._clock import wall_time
+from chronik._formats.text_types import TYPES_HEADER
 from chronik._kafka.dead_letters import RESENT_FOR
 from chronik._kafka.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record as KafkaRecord
@@ -263,7 +264,7 @@ class Topic(Generic[T]):
         data = self._values.encode(value, None if link is None else link.schemas)
         now_ms = int(1000 * wall_time())
         id_header = ID_HEADER, new_id(now_ms) if id is None else chosen_id(id)
-        return KafkaRecord(0, now_ms, key_bytes(key), data, (*headers, id_header) if headers else (id_header,))
+        return KafkaRecord(0, now_ms, key_bytes(key), data, (*headers, id_header, *self._values.type_headers))
 
     def _rows(self, records: Sequence[KafkaRecord]) -> list[NewRow]:
         return [(self.name, one.key, one.value, json.dumps(headers_of(one)), self._values.schema_text) for one in records]
@@ -317,6 +318,7 @@ def _headers(given: Headers | None, at: datetime | None) -> Sequence[tuple[str, 
     headers: dict[str, str | bytes] = {**(given or {}), **tracing.current_headers()}
     headers.pop(RESENT_FOR, None)  # from a record whose headers are passed on; it would hide the new value from other groups
     headers.pop(ID_HEADER, None)  # likewise; the new value would count as a repeat
+    headers.pop(TYPES_HEADER, None)  # likewise; it describes another type
     if at is not None:
         time_ms_of(at, "at")
         headers[DELIVER_AT] = at.astimezone(UTC).isoformat()

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 
+from chronik._formats.text_types import TYPES_HEADER
 from chronik._kafka.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record
 from chronik._topics.errors import Retry
@@ -53,7 +54,7 @@ def processing(topic: str, group: str, partition: int, record: Record) -> Abstra
 
 
 def _may_have_context(record: Record) -> bool:
-    return any(name != ID_HEADER for name, _ in record.headers)
+    return any(name not in (ID_HEADER, TYPES_HEADER) for name, _ in record.headers)
 
 
 @contextmanager

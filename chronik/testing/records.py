@@ -8,6 +8,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
+from chronik._formats.text_types import TYPES_HEADER
 from chronik._kafka.record_ids import ID_HEADER
 from chronik.testing.schemas import Schema, packed
 
@@ -20,7 +21,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 class Record(NamedTuple):
     """One committed record: `topic`, `partition`, `offset`, `timestamp` in ms since 1970, `key` and `value` as bytes, and `headers` as pairs.
 
-    The header `chronik.id`, which differs in each run, is left out. `Topic.read` gives the ids.
+    The headers `chronik.id` and `chronik.types` are left out. `Topic.read` gives the ids.
     """
 
     topic: str
@@ -34,7 +35,7 @@ class Record(NamedTuple):
 
 def received(topic: str, row: list[Any]) -> Record:
     partition, offset, timestamp, key, value, headers = row
-    pairs = tuple((name, _bytes(content)) for name, content in headers if name != ID_HEADER)
+    pairs = tuple((name, _bytes(content)) for name, content in headers if name not in (ID_HEADER, TYPES_HEADER))
     return Record(topic, partition, offset, timestamp, _bytes(key), _bytes(value), pairs)
 
 

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 FORMATS = ("text", "csv", "json")
 _FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, csv, or json with one object a line.")]
+TYPE_HELP = "The type of a field, such as amount=decimal(18,2) or created=timestamptz; may be repeated."
 _CSV_HELP = "With --into: what a CSV file does not say. The names are decimal, text, null, encoding, delimiter, skip, footer and names."
 _FLAGS = tuple(one.replace(annotation=_FormatFlag) if one.name == "output_format" else one for one in RECORDS)
 
@@ -32,6 +33,7 @@ def sql(
     since: Annotated[str | None, typer.Option("--since", help="Only records from a time on: 2026-12-17T09:30, or 30m (ago).")] = None,
     last: Annotated[int | None, typer.Option("--last", help="Only the newest records of each topic.", min=0)] = None,
     sample: Annotated[str, typer.Option("--sample", help="Records that determine the columns of JSON without a schema, or all.")] = "4000",
+    types: Annotated[list[str] | None, typer.Option("--type", metavar="FIELD=TYPE", help=TYPE_HELP)] = None,
     into: Annotated[str | None, typer.Option("--into", metavar="TOPIC", help="Write the rows of the last statement to this topic.")] = None,
     key: Annotated[list[str] | None, typer.Option("--key", metavar="COLUMN", help="With --into: the column of the key; may be repeated.")] = None,
     csv: Annotated[list[str] | None, typer.Option("--csv", metavar="NAME=VALUE", help=_CSV_HELP)] = None,
@@ -58,7 +60,7 @@ def sql(
     from cli.ctl.sql_prompt import prompt
     from cli.ctl.sql_running import run_statements
 
-    window = _window(since, last, sample)
+    window = _window(since, last, sample, types)
     cluster = session.cluster()
     with cluster.client() as client:
         registry = registry_of(cluster, ADVICE)
@@ -68,7 +70,7 @@ def sql(
             if into is not None:
                 return _into(session, engine, source, query, into, key or [], csv or [])
             if query is None and sys.stdin.isatty():
-                prompt(engine, session.output_format, lambda: _window(since, last, sample))
+                prompt(engine, session.output_format, lambda: _window(since, last, sample, types))
                 return None
             code = run_statements(engine, _standard_input() if query in (None, "-") else query or "", session.output_format)
         finally:
@@ -89,14 +91,15 @@ def _into(session: Session, engine: Engine, source: KafkaSource, query: str | No
     return run_into(engine, source, PATIENCE_TIMEOUTS * session.timeout_s, text, topic, key, options)
 
 
-def _window(since: str | None, last: int | None, sample: str) -> Window:
+def _window(since: str | None, last: int | None, sample: str, types: list[str] | None) -> Window:
     from chronik._sql.window import Window
     from cli.ctl.times import local_now, parse_time
 
     is_number = sample.isascii() and sample.isdigit() and len(sample) < 19 and int(sample) > 0
     if not is_number and sample.lower() != "all":
         raise usage(f"--sample is '{sample}', but must be a number of records from 1, or all")
-    return Window(None if since is None else parse_time(since, local_now()), last, int(sample) if is_number else None)
+    since_ms = None if since is None else parse_time(since, local_now())
+    return Window(since_ms, last, int(sample) if is_number else None, types=pairs(types, "--type"))
 
 
 def _standard_input() -> str:

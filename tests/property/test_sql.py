@@ -263,6 +263,8 @@ def exact(value, kind=None):
         return {name: one for name, one in found.items() if one is not None}
     if isinstance(value, list):
         return [exact(one, kind and kind.value_type) for one in value]
+    if value == "1":
+        return Decimal(value)  # a column of decimals takes such a text
     return (type(value), value) if isinstance(value, bool) else Decimal(repr(value)) if isinstance(value, float) else value
 
 

@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 from chronik._formats.avro import AvroType
 from chronik._formats.avro_writer import AvroWriter, Choose, Convert, Write
 from chronik._formats.errors import UnwritableError
-from chronik._sql.avro import branch_names
+from chronik._sql.avro import branch_names, with_logical_time
 from chronik._sql.loading import values
 
 _NATURAL = {bool: {"boolean"}, int: {"int", "long"}, float: {"double", "float"}, str: {"string"}, bytes: {"bytes"}}
@@ -34,6 +34,7 @@ class AvroRowWriter(AvroWriter):
 
     def converter(self, avro: AvroType) -> Convert:
         """An integer for a time is taken as the number in the data."""
+        avro = with_logical_time(avro)
         convert = _SCALARS.get(avro.kind) or super().converter(avro)
         if avro.logical == "decimal":
             return lambda value: _decimal(value, avro)

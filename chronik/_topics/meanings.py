@@ -1,0 +1,61 @@
+"""Finds the fields of a topic's type that JSON can only hold as text, so that SQL and the export can give them their types again."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping
+from datetime import date, datetime, time
+from decimal import Decimal
+from itertools import islice
+from types import NoneType
+from uuid import UUID
+
+from chronik._formats.text_types import ANY_NAME, Meanings
+from chronik._topics.declared import Declared
+
+FIELDS_MAX = 100
+"""Each record names them, so their number is bounded. The outer ones come first."""
+_PLACES_MAX = 5000
+"""Models that refer to each other have ever more paths."""
+_MEANINGS = {Decimal: "decimal", datetime: "timestamp", date: "date", time: "time", UUID: "uuid"}
+
+Path = tuple[str, ...]
+
+
+def meanings_of(root: Declared) -> Meanings:
+    found: Meanings = {}
+    for path, meaning in islice(_typed_fields(root), FIELDS_MAX):
+        place = found
+        for name in path[:-1]:
+            place = place.setdefault(name, {})
+        place[path[-1]] = meaning
+    return found
+
+
+def _typed_fields(root: Declared) -> Iterator[tuple[Path, str]]:
+    """Goes through the type level by level. A type inside itself is left out."""
+    waiting: deque[tuple[Path, Declared, tuple[Declared, ...]]] = deque([((), root, ())])
+    for _ in range(_PLACES_MAX):
+        if not waiting:
+            return
+        path, declared, around = waiting.popleft()
+        meaning = _meaning(declared)
+        if meaning is not None and path:
+            yield path, meaning
+        elif declared not in around:
+            waiting += [((*path, *step), inner, (*around, declared)) for step, inner in _parts(declared)]
+
+
+def _meaning(declared: Declared) -> str | None:
+    """None unless all values of the place have the same."""
+    found = {_MEANINGS.get(kind) for kind in declared.classes if kind is not NoneType}
+    return found.pop() if len(found) == 1 else None
+
+
+def _parts(declared: Declared) -> list[tuple[Path, Declared]]:
+    names = declared.field_names()
+    if names:
+        return [((name,), declared.inside(name)) for name in names]
+    if declared.has(Mapping):
+        return [((ANY_NAME,), declared.inside(None))]
+    return [((), declared.inside(None))]
