@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import argparse
 import json
+import random
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -23,6 +25,7 @@ import psutil
 import pyarrow as pa
 import pyarrow.csv
 from confluent_kafka import Producer
+from deltalake import DeltaTable
 
 import chronik
 import chronik._sql.loading.inputs
@@ -40,6 +43,8 @@ EXPORT_TARGET = 1.5
 LEVEL_TARGET = 1.25
 """What counts as level: the late or large case, divided by the early or small one."""
 ROUND_RECORDS = 600
+RECENT_KEYS = 20_000
+UPSERT_ROUNDS = 5
 Order: Any = msgspec.defstruct("Order", list(TYPES), gc=False)
 
 Lines = Iterator[tuple[str, bool]]
@@ -59,8 +64,8 @@ def peer_load(servers: str, topic: str, data: Any) -> None:
     producer.flush()
 
 
-def exporter(servers: str, topic: str, folder: str) -> Export:
-    return Export(Link(connect({"bootstrap_servers": servers}, None, 30)), topic, Lake(folder, {}, topic), print)
+def exporter(servers: str, topic: str, folder: str, is_upsert: bool = False) -> Export:
+    return Export(Link(connect({"bootstrap_servers": servers}, None, 30)), topic, Lake(folder, {}, topic, is_upsert), print)
 
 
 def many_rounds(servers: str, folder: str, count: int) -> list[list[float]]:
@@ -86,6 +91,34 @@ def many_rounds(servers: str, folder: str, count: int) -> list[list[float]]:
     return [[cpu_s["young"] / fifth, max(memory_mb[:fifth])], [cpu_s["old"] / fifth, max(memory_mb[-fifth:])]]
 
 
+def upsert_rounds(servers: str, folder: str, count: int) -> dict[str, list[list[float]]]:
+    """By the keys that a round changes, and for the small and the large table: the medians of its CPU seconds and of the MB that it writes."""
+    sizes = {"keys_small": count, "keys_large": 10 * count}
+    exports = {topic: exporter(servers, topic, f"{folder}/{topic}", is_upsert=True) for topic in sizes}
+    for export in exports.values():
+        export.catch_up()
+    chance = random.Random(0)
+    found = {}
+    for name, among in (("recent", RECENT_KEYS), ("any", None)):
+        costs: dict[str, list[tuple[float, float]]] = {topic: [] for topic in sizes}
+        for topic in [*sizes] * UPSERT_ROUNDS:
+            numbers = chance.sample(range(sizes[topic])[-among if among else 0 :], ROUND_RECORDS)
+            chronik.write_topic(topic, pa.Table.from_pylist(list(map(order, numbers))), key="id", bootstrap_servers=servers)
+            before_mb = _size_mb(Path(folder, topic))
+            started_s = time.process_time()
+            exports[topic].catch_up()
+            costs[topic].append((time.process_time() - started_s, _size_mb(Path(folder, topic)) - before_mb))
+        found[name] = [list(map(statistics.median, zip(*one, strict=True))) for one in costs.values()]
+    for topic, size in sizes.items():
+        if DeltaTable(f"{folder}/{topic}").count() != size:
+            raise SystemExit(f"the table of {topic} does not have one row for each key")
+    return found
+
+
+def _size_mb(folder: Path) -> float:
+    return sum(file.stat().st_size for file in folder.glob("*.parquet")) / 1e6
+
+
 def run_here(what: str, servers: str, topic: str, argument: str) -> None:
     """Prints CPU seconds, peak MB, and the result."""
     if sys.platform == "win32":
@@ -106,6 +139,7 @@ def run_here(what: str, servers: str, topic: str, argument: str) -> None:
             "peer": lambda: peer_load(servers, topic, data),
             "scan": lambda: sum(map(len, chronik.read_topic(topic, bootstrap_servers=servers))),
             "export": export,
+            "upserts": lambda: upsert_rounds(servers, folder, int(argument)),
             "rounds": lambda: many_rounds(servers, folder, int(argument)),
         }
         started_s = time.process_time()
@@ -163,6 +197,22 @@ def rounds(cluster: Cluster, count: int, _: int) -> Lines:
     yield _level(f"the first and the last fifth of {count} rounds: {costs}; CPU time", *parts)
 
 
+def upserts(cluster: Cluster, count: int, _: int) -> Lines:
+    """Only the costs for each MB have a target. How many files a round touches depends on its keys."""
+    for topic, size in (("keys_small", count), ("keys_large", 10 * count)):
+        cluster.create_topic(topic, PARTITIONS)
+        for start in range(0, size, 100_000):
+            rows = pa.Table.from_pylist(list(map(order, range(start, size)[:100_000])))
+            chronik.write_topic(topic, rows, key="id", bootstrap_servers=cluster.bootstrap_servers)
+    for keys, ((small_s, small_mb), (large_s, large_mb)) in measure(cluster, "upserts", "", count)[2].items():
+        costs = f"{small_s:.2f} s for {small_mb:.1f} MB; at ten times the size {large_s:.2f} s for {large_mb:.1f} MB"
+        ratio = (large_s / large_mb) / (small_s / small_mb)
+        yield (
+            f"upsert of {ROUND_RECORDS} {keys} keys among {count:,}: {costs}; CPU time of a MB {ratio:.2f}, target {LEVEL_TARGET}",
+            ratio <= LEVEL_TARGET,
+        )
+
+
 def _level(name: str, first: Any, last: Any) -> tuple[str, bool]:
     cpu, memory = last[0] / first[0], last[1] / first[1]
     return f"{name} {cpu:.2f}, memory {memory:.2f}; target {LEVEL_TARGET}", max(cpu, memory) <= LEVEL_TARGET
@@ -173,6 +223,7 @@ def main() -> int:
     parser.add_argument("--load", type=int, default=300_000, help="rows of a load. 0 leaves this out")
     parser.add_argument("--export", type=int, default=300_000, help="records of the smaller export. 0 leaves this out")
     parser.add_argument("--rounds", type=int, default=1000, help=f"of an export that follows, with {ROUND_RECORDS} records each. 0 leaves this out")
+    parser.add_argument("--upsert", type=int, default=500_000, help="keys of the smaller table with one row for each. 0 leaves this out")
     parser.add_argument("--turns", type=int, default=2, help="the cheapest counts")
     parser.add_argument("--here", nargs=4, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
@@ -181,7 +232,7 @@ def main() -> int:
         return 0
     missed = 0
     with Cluster() as cluster:
-        parts = ((loads, arguments.load), (exports, arguments.export), (rounds, arguments.rounds))
+        parts = ((loads, arguments.load), (exports, arguments.export), (rounds, arguments.rounds), (upserts, arguments.upsert))
         for line, is_met in chain.from_iterable(part(cluster, count, arguments.turns) for part, count in parts if count):
             print(line if is_met else f"{line}: MISSED", flush=True)
             missed += not is_met

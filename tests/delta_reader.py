@@ -38,4 +38,5 @@ def read_rows(store):
     with tempfile.TemporaryDirectory() as folder, duckdb.connect() as connection:
         for number, path in enumerate(live_files(store)):
             Path(folder, f"{number}.parquet").write_bytes(fetch(store, path))
-        return connection.read_parquet(f"{folder}/*.parquet", union_by_name=True).to_arrow_table().to_pylist()
+        has_files = any(Path(folder).iterdir())
+        return connection.read_parquet(f"{folder}/*.parquet", union_by_name=True).to_arrow_table().to_pylist() if has_files else []

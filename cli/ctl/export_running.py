@@ -16,8 +16,11 @@ from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.retries import Backoff
 from chronik._sql.connecting import PATIENCE_TIMEOUTS, registry_of
 from chronik._sql.errors import GapError, SqlError
+from chronik._sql.export import layout
 from chronik._sql.export.delta import Lake, StorageError
-from chronik._sql.export.rounds import Export, Tally
+from chronik._sql.export.rounds import Export
+from chronik._sql.export.writing import Tally
+from chronik._sql.hints import parse_hints, paths_of, unused_hint
 from chronik._sql.kafka_source import KafkaSource, Registry
 from chronik._sql.link import Link
 from cli.ctl.advice import ADVICE
@@ -28,6 +31,7 @@ from cli.ctl.sql_running import command_error
 from cli.progress import progress_bar
 from cli.terminal import shown
 
+_REBUILD_ADVICE = "For columns that hold such records, run the export once with --rebuild"
 _GAP_ADVICE = "Export to a new table, or go on in this one with --skip-gap"
 
 
@@ -42,6 +46,10 @@ class Plan(NamedTuple):
     skips_gap: bool
     group: str | None
     uses_registry: bool
+    is_upsert: bool
+    by_day: bool
+    types: dict[str, str]
+    rebuilds: bool
 
 
 def run(session: Session, plan: Plan) -> Answer:
@@ -49,8 +57,8 @@ def run(session: Session, plan: Plan) -> Answer:
     with cluster.client() as client:
         registry = registry_of(cluster, ADVICE)
         source = KafkaSource(client, _NeededRegistry(registry) if plan.uses_registry else None, ADVICE)
-        runner = _Runner(client, Link(source, PATIENCE_TIMEOUTS * session.timeout_s), plan)
         try:
+            runner = _Runner(client, Link(source, PATIENCE_TIMEOUTS * session.timeout_s), plan)
             runner.run()
         except GapError as error:
             raise CommandError(Exit.FAILED, f"{error}. {_GAP_ADVICE}") from None
@@ -82,8 +90,8 @@ class _Runner:
         self._client = client
         self._link = link
         self._plan = plan
-        self._lake = Lake(plan.uri, plan.storage, plan.topic)
-        self._export = Export(link, plan.topic, self._lake, _warn, self._on_commit, plan.since_ms, plan.skips_gap)
+        self._lake = Lake(plan.uri, plan.storage, plan.topic, plan.is_upsert, plan.by_day)
+        self._export = Export(link, plan.topic, self._lake, _warn, self._on_commit, plan.since_ms, plan.skips_gap, parse_hints(plan.types))
         self._total = Tally()
         self._show_progress: Callable[[int, int], None] | None = None
         self._is_lag_failing = False
@@ -101,10 +109,14 @@ class _Runner:
             self._take_tally()  # the way to end it
 
     def _first_round(self) -> None:
+        if self._plan.rebuilds:
+            self._export.rebuild()
         with ExitStack() as stack:
             self._show_progress = stack.enter_context(progress_bar("exporting", "offsets"))
             stack.callback(setattr, self, "_show_progress", None)
             self._round()
+        for path in sorted(self._plan.types.keys() - set(paths_of(layout.value_form(self._lake.schema).type))):
+            _warn(unused_hint(path))
 
     def _follow(self, interval_s: float) -> None:
         """The first round has shown that the settings are right. So it now waits for brokers and storage as long as it takes."""
@@ -136,7 +148,12 @@ class _Runner:
         self._export.tally = Tally()
         self._total.add(tally)
         if tally.misfits:
-            _warn(f"{counted(tally.misfits, 'record')} did not fit, and the table has _error and _raw. The first is at {tally.first_misfit}")
+            first = f"The first is at {tally.first_misfit}"
+            _warn(f"{counted(tally.misfits, 'record')} did not fit, and the table has _error and _raw. {first}. {_REBUILD_ADVICE}")
+        if tally.unsplit:
+            _warn(f"the table began with text, so the fields of {counted(tally.unsplit, 'record')} are all in _value. {_REBUILD_ADVICE}")
+        if tally.keyless:
+            _warn(f"{counted(tally.keyless, 'record')} had no key. They count as one key, so the table keeps only the newest")
         if tally.rows and self._plan.interval_s is not None:
             print(f"{time.strftime('%H:%M:%S')} {counted(tally.rows, 'row')}, version {self._lake.version}", file=sys.stderr, flush=True)
 

@@ -9,7 +9,11 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from pathlib import Path
+from uuid import UUID
 
 import polars
 import pytest
@@ -45,8 +49,9 @@ def node():
 class Target:
     """A table, with all that its readers and exports need."""
 
-    def __init__(self, name, minio=None):
+    def __init__(self, name, minio=None, flags=()):
         self.name = name
+        self._flags = flags
         self.uri = f"s3://test/{name}" if minio else str(Path(name).absolute())
         self.options = None
         if minio:
@@ -56,7 +61,7 @@ class Target:
     def command(self, cluster, *more, has_registry=True):
         flags = ["-b", cluster.bootstrap_servers, *(("--registry", cluster.schema_registry_url) if has_registry else ())]
         storage = [f"--storage={name}={value}" for name, value in (self.options or {}).items()]
-        return [*CTL, "export", self.name, "--delta", self.uri, *flags, *storage, *more]
+        return [*CTL, "export", self.name, "--delta", self.uri, *flags, *storage, *self._flags, *more]
 
     def export(self, cluster, *more, **options):
         return subprocess.run(self.command(cluster, *more, **options), capture_output=True, text=True, check=False)
@@ -84,27 +89,45 @@ def wait_for_line(process, pattern):
 
 
 class History:
-    """Writes records, and knows which rows they must become. Each has a number of its own as its key."""
+    """Writes records, and knows which rows they must become. Without upserts, each has a number of its own as its key."""
 
-    def __init__(self, cluster, topic, chance):
+    def __init__(self, cluster, topic, chance, is_upsert):
         self.wanted = {}
+        self._is_upsert = is_upsert
+        self._count = 0
+        self._homes = {}
         self._cluster = cluster
         self._topic = topic
         self._chance = chance
         self._fields = {"n": "int"}
         self._partitions = 2
+        self._refinements = 0
         cluster.create_topic(topic, 2)
         self._producer = Producer({**cluster.confluent_config(), "transactional.id": topic})
         self._producer.init_transactions(WAIT_S)
         self._write()
 
     def step(self):
-        self._chance.choice([self._write] * 6 + [self._add_field, self._widen, self._misfit, self._delete, self._transact, self._grow])()
+        others = [self._add_field, self._widen, self._misfit, self._refine, self._refine, self._delete, self._transact, self._grow]
+        self._chance.choice([self._write] * 6 + others)()
 
     def _produce(self, value, row, **options):
-        key = str(len(self.wanted))
-        self._cluster.produce(self._topic, value, key=key, partition=self._chance.randrange(self._partitions), **options)
+        key = self._key()
+        self._cluster.produce(self._topic, value, key=key, partition=self._partition_of(key), **options)
+        self._note(key, row)
+
+    def _key(self):
+        return str(self._chance.randrange(30) if self._is_upsert else self._count)
+
+    def _partition_of(self, key):
+        """A key stays in its partition, so that the order of its records does not depend on the clock."""
+        return self._homes.setdefault(key, self._chance.randrange(self._partitions))
+
+    def _note(self, key, row):
+        self._count += 1
         self.wanted[key] = row
+        if self._is_upsert and "_tombstone" in row:
+            del self.wanted[key]
 
     def _write(self):
         fields = [{"name": name, "type": kind, **({} if name == "n" else {"default": None})} for name, kind in self._fields.items()]
@@ -118,7 +141,14 @@ class History:
         self._fields["n"] = "long"
 
     def _misfit(self):
-        self._produce('{"n": 10.5}', {"_raw": b'{"n": 10.5}'})
+        self._produce('{"n": "ten"}', {"_raw": b'{"n": "ten"}'})
+
+    def _refine(self):
+        """Each of these needs a wider column than the one before."""
+        numbers = ("1", "0.5", "0.12345678901234567891")
+        number = numbers[min(self._refinements // 2, 2)]
+        self._refinements += 1
+        self._produce(f'{{"r": {number}}}', {"r": Decimal(number)})
 
     def _delete(self):
         self._produce(None, {"_tombstone": True})
@@ -128,9 +158,10 @@ class History:
         value = {"n": 1, f"json{self._chance.randrange(3)}": 0.25}
         self._producer.begin_transaction()
         for _ in range(self._chance.choice((1, 300))):
-            key = str(len(self.wanted)) if is_committed else "aborted"
-            self._producer.produce(self._topic, json.dumps(value), key)
-            self.wanted |= {key: value} if is_committed else {}
+            key = self._key()
+            self._producer.produce(self._topic, json.dumps(value), key, self._partition_of(key) if self._is_upsert else -1)
+            if is_committed:
+                self._note(key, value)
         self._producer.flush()
         (self._producer.commit_transaction if is_committed else self._producer.abort_transaction)(30)
 
@@ -141,7 +172,7 @@ class History:
 
     def close(self):
         self._producer.close()
-        self._cluster.wait_for(lambda: self._cluster.sql(f'select count(*) from "{self._topic}"').fetchall() == [(len(self.wanted),)])
+        self._cluster.wait_for(lambda: self._cluster.sql(f'select count(*) from "{self._topic}"').fetchall() == [(self._count,)])
 
     def check(self, rows):
         assert len(rows) == len(self.wanted)
@@ -154,12 +185,20 @@ class History:
 
 
 @pytest.mark.filterwarnings("ignore::chronik.SqlWarning")
-@pytest.mark.parametrize("store", ["directory", "minio"])
+@pytest.mark.parametrize(
+    ("store", "kind"),
+    [
+        ("directory", "--upsert"),
+        ("minio", "--partition-by=day"),
+        pytest.param("directory", "", marks=pytest.mark.long),
+        pytest.param("minio", "--upsert", marks=pytest.mark.long),
+    ],
+)
 @pytest.mark.parametrize(("seed", "kills"), [(0, 3), *(pytest.param(seed, 12, marks=pytest.mark.long) for seed in some(range(1, 4)))])
-def test_two_exports_that_are_killed_write_each_committed_record_once(node, request, store, seed, kills):
-    chance = random.Random(f"{store} {seed}")
-    target = Target(f"{store}-{seed}", request.getfixturevalue("minio") if store == "minio" else None)
-    history = History(node, target.name, chance)
+def test_two_exports_that_are_killed_write_each_committed_record_once(node, request, store, kind, seed, kills):
+    chance = random.Random(f"{store} {kind} {seed}")
+    target = Target(f"{store}{kind[1:7]}-{seed}", request.getfixturevalue("minio") if store == "minio" else None, kind.split())
+    history = History(node, target.name, chance, is_upsert=kind == "--upsert")
 
     with ExitStack() as stack:
         processes = {}
@@ -182,6 +221,50 @@ def test_two_exports_that_are_killed_write_each_committed_record_once(node, requ
         history.check(target.by_polars())
         history.check(target.by_the_log())
     assert node.lag(json.loads(done.stdout)["group"]) == 0
+    if kind == "--upsert":
+        newest = node.sql(f'select _partition, _offset from latest("{target.name}") order by all').fetchall()
+        assert sorted((row["_partition"], row["_offset"]) for row in target.by_the_log()) == newest
+
+
+@dataclass
+class Item:
+    price: Decimal
+
+
+@dataclass
+class Order:
+    id: UUID
+    amount: Decimal
+    created: datetime
+    due: date | None
+    items: list[Item]
+
+
+@pytest.mark.parametrize("has_schema", [False, True])
+def test_the_types_of_a_dataclass_reach_sql_and_the_table(node, has_schema):
+    target = Target(f"typed-{has_schema}")
+    url = f"chronik://{node.bootstrap_servers}"
+    topic = chronik.Topic(target.name, Order, url=url, schema=has_schema, registry=node.schema_registry_url)
+    created = datetime(2026, 3, 1, 9, 30, tzinfo=UTC)
+    orders = [Order(UUID(int=1), Decimal(amount), created, None, [Item(Decimal("0.10"))]) for amount in ("2.40", "10", "9.5")]
+    topic.send_many(orders)
+    query = f'select max(id), max(amount), max(created), sum(items[1].price), typeof(max(due)) from "{target.name}"'
+    assert node.sql(query).fetchall() == [(UUID(int=1), 10, created, Decimal("0.3"), "DATE")]
+    assert [record.headers for record in topic.read()] == [{}] * 3
+    done = target.export(node, "--type=amount=decimal(9,2)", "--type=amuont=date")
+    assert (done.returncode, "the type for amuont does nothing" in done.stderr) == (0, True), done.stderr
+    rows = [(str(row["amount"]), row["created"], row["id"], row["items"]) for row in target.by_polars()]
+    assert sorted(rows) == [(amount, created, str(UUID(int=1)), [{"price": Decimal("0.1")}]) for amount in ("10.00", "2.40", "9.50")]
+
+
+def test_a_warning_names_the_command_that_mends_the_table(node):
+    target = Target("mended")
+    node.produce("mended", '{"n": 1}')
+    assert target.export(node).returncode == 0
+    node.produce("mended", '{"n": "one"}')
+    assert "--rebuild" in target.export(node).stderr
+    assert target.export(node, "--rebuild").returncode == 0
+    assert sorted((row["n"], row["_error"]) for row in target.by_polars()) == [('"one"', None), ("1", None)]
 
 
 def test_it_follows_through_an_outage_shows_its_lag_and_ends_at_a_gap(node):

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-
-import pyarrow as pa
 
 from chronik._sql import reading
-from chronik._sql.columns import content_of
 from chronik._sql.errors import GapError, SqlError
-from chronik._sql.export.delta import MERGED_FILES_MIN, Lake, OvertakenError, StorageError
-from chronik._sql.export.layout import OWN_NAMES
-from chronik._sql.export.rows import Converter
+from chronik._sql.export.delta import Lake, OvertakenError, StorageError
+from chronik._sql.export.files import MERGED_FILES_MIN
+from chronik._sql.export.writing import Tally, Writing, check_as_asked
+from chronik._sql.hints import Hints
 from chronik._sql.link import Link
 from chronik._sql.position import Position
 from chronik._sql.records import BatchError
@@ -25,22 +22,8 @@ COMMIT_BYTES = 64 << 20
 """Rows of this size in memory are committed, however much is left to read."""
 
 
-@dataclass(slots=True)
-class Tally:
-    """What this process has committed. `first_misfit`: place and error of the first row with an error."""
-
-    rows: int = 0
-    misfits: int = 0
-    first_misfit: str = ""
-
-    def add(self, other: Tally) -> None:
-        self.rows += other.rows
-        self.misfits += other.misfits
-        self.first_misfit = self.first_misfit or other.first_misfit
-
-
 class Export:
-    """Appends the new records of one topic to a Delta table.
+    """Writes the new records of one topic to a Delta table.
 
     `since_ms`: where a table without a position begins. `skips_gap`: the first round may pass a gap, of which `warn` gets the text.
 
@@ -56,6 +39,7 @@ class Export:
         on_commit: Callable[[], None] = lambda: None,
         since_ms: int | None = None,
         skips_gap: bool = False,
+        hints: Hints | None = None,
     ) -> None:
         self.tally = Tally()
         self._link = link
@@ -65,6 +49,7 @@ class Export:
         self._on_commit = on_commit
         self._window = Window(since_ms)
         self._skips_gap = skips_gap
+        self._hints = hints or {}
         self._has_just_committed = False
         self._commits_until_merge = 1
 
@@ -75,6 +60,20 @@ class Export:
         if not (has_just_committed and self._try_quick_round()):
             self._round_from_table()
         self._skips_gap = False
+
+    def rebuild(self) -> None:
+        """Write the table again, with the columns that hold all its rows. Raises SqlError."""
+        self._lake.load()
+        if self._lake.version is None:
+            raise SqlError("query", f"there is no table at {self._lake.uri}; to create it, leave out --rebuild")
+        topic = self._describe()
+        try:
+            with Writing(self._link, self._topic, self._lake, self._hints, self._warn) as writing:
+                writing.rebuild(list(sample(self._link, topic, reading.spans_of(self._link, topic, self._window), SAMPLE_RECORDS)))
+        except OvertakenError:
+            raise SqlError("failed", f"{self._lake.uri} was changed during the rebuild. Stop its other exports, and rebuild it again") from None
+        except BatchError as error:
+            raise SqlError("failed", f"{self._topic}: {error}") from None
 
     def _try_quick_round(self) -> bool:
         """It trusts the position of the last commit, since the next one fails if that is outdated."""
@@ -89,6 +88,7 @@ class Export:
         goal = None
         while True:
             self._lake.load()
+            check_as_asked(self._lake, self._hints)
             topic = self._describe()  # after the table, whose position is then not beyond the ends
             spans = self._spans(topic)
             goal = goal or Position.before(topic, {})
@@ -145,48 +145,25 @@ class Export:
         end = Position.before(topic, {})
         if end == self._lake.position:
             return
-        converter = Converter(self._link, self._topic, self._lake.schema)
-        if not content_of(converter.schema) or not set(OWN_NAMES) <= set(converter.schema.names):
-            converter.prepare(list(sample(self._link, topic, spans, SAMPLE_RECORDS)))
-        pending = _Pending(converter.schema, Position.before(topic, spans))
-        for records in reading.read(self._link, topic, spans, counted=True):
-            batch, errors = converter.convert(records)
-            if pending.batches and (batch.schema != pending.schema or pending.size_bytes >= COMMIT_BYTES):
-                self._commit(pending)
-                pending = _Pending(batch.schema, pending.position)
-            pending.add(batch, errors)
-        pending.position = end
-        self._commit(pending)
+        with Writing(self._link, self._topic, self._lake, self._hints, self._warn) as writing:
+            if writing.lacks_columns:
+                writing.prepare(list(sample(self._link, topic, spans, SAMPLE_RECORDS)))
+            position = Position.before(topic, spans)
+            for records in reading.read(self._link, topic, spans, counted=True):
+                if writing.size_bytes >= COMMIT_BYTES and not self._lake.is_upsert:
+                    self._commit(writing, position)
+                writing.add(records)
+                position = position.past(last_offsets(records.partitions, records.offsets))
+            self._commit(writing, end)
         self._has_just_committed = True
 
-    def _commit(self, pending: _Pending) -> None:
-        self._lake.append(pending.schema, pending.batches, pending.position)
-        pending.batches.clear()
-        self.tally.add(pending.tally)
+    def _commit(self, writing: Writing, position: Position) -> None:
+        self.tally.add(writing.commit(position))
         self._on_commit()
         self._commits_until_merge -= 1
         if not self._commits_until_merge:
             self._commits_until_merge = MERGED_FILES_MIN
             self._lake.maybe_merge_files()
-        if self._lake.position != pending.position:
+        if self._lake.position != position:
             raise OvertakenError
-
-
-class _Pending:
-    """The rows of the next commit, and the position after them."""
-
-    def __init__(self, schema: pa.Schema, position: Position) -> None:
-        self.schema = schema
-        self.position = position
-        self.batches: list[pa.RecordBatch] = []
-        self.size_bytes = 0
-        self.tally = Tally()
-
-    def add(self, batch: pa.RecordBatch, errors: dict[int, str]) -> None:
-        self.schema = batch.schema
-        self.batches.append(batch)
-        self.size_bytes += batch.get_total_buffer_size()
-        self.position = self.position.past(last_offsets(batch["_partition"], batch["_offset"]))
-        row = min(errors, default=0)
-        first = f"partition {batch['_partition'][row]}, offset {batch['_offset'][row]}: {errors[row]}" if errors else ""
-        self.tally.add(Tally(len(batch), len(errors), first))
+        writing.begin()

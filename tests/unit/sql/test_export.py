@@ -7,7 +7,6 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 
-import polars
 import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, write_deltalake
@@ -15,47 +14,10 @@ from obstore.store import LocalStore
 
 from chronik._kafka.records.reader import Record
 from chronik._sql.errors import GapError, SqlError
-from chronik._sql.export import delta, rounds
-from chronik._sql.export.delta import Lake, merge_target
-from chronik._sql.export.rounds import Export
-from chronik._sql.link import Link
+from chronik._sql.export import files, rounds
+from chronik._sql.export.files import merge_target
 from tests.delta_reader import live_files, read_rows
-from tests.memory_source import MemorySource
-
-
-class Scene:
-    def __init__(self, folder):
-        self.source = MemorySource()
-        self.source.create("t", 2)
-        self.path = str(folder / "table")
-        self.warnings = []
-
-    def exporter(self, **options):
-        self.lake = Lake(self.path, {}, "t")
-        return Export(Link(self.source, 0.1), "t", self.lake, self.warnings.append, **options)
-
-    def export(self, *values, **options):
-        """With a new process, as it were."""
-        if values:
-            self.source.produce("t", *values)
-        self.exporter(**options).catch_up()
-
-    def rows(self, *names):
-        frame = polars.read_delta(self.path).sort("_partition", "_offset")
-        return frame.select(names).rows() if len(names) > 1 else frame[names[0]].to_list()
-
-    def avro(self, fields, value):
-        schema = {"type": "record", "name": "R", "fields": [{"name": name, "type": kind} for name, kind in fields.items()]}
-        return self.source.codec.encode(value, self.source.register("t-value", "AVRO", schema))
-
-
-@pytest.fixture
-def scene(tmp_path):
-    return Scene(tmp_path)
-
-
-class KilledError(BaseException):
-    pass
+from tests.unit.sql.scene import KilledError, Scene
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -127,10 +89,10 @@ def test_a_column_keeps_its_field_whatever_names_follow(scene):
 def test_a_record_that_does_not_fit_is_kept_and_hides_no_new_field(scene):
     scene.export({"n": 1})
     export = scene.exporter()
-    scene.source.produce("t", {"n": 10.5}, b"no JSON", b"\xff", b"[]", {"n": 2, "new": "x"})
+    scene.source.produce("t", {"n": "ten"}, b"no JSON", b"\xff", b"[]", {"n": 2, "new": "x"})
     export.catch_up()
     rows = scene.rows("n", "new", "_error", "_raw")
-    assert rows[1] == (None, None, "value.n: 10.5 does not fit the type BIGINT", {"key": None, "value": b'{"n": 10.5}'})
+    assert rows[1] == (None, None, 'value.n: "ten" does not fit the type BIGINT', {"key": None, "value": b'{"n": "ten"}'})
     assert (rows[3][3]["value"], rows[5]) == (b"\xff", (2, "x", None, None))
     assert (export.tally.rows, export.tally.misfits) == (5, 4)
 
@@ -258,7 +220,7 @@ def test_each_file_of_a_directory_is_fsynced_when_its_round_ends(tmp_path, monke
     folder = tmp_path / "a b%ü" / "table"
     flushed = set()
     monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.add(os.fstat(descriptor).st_ino))
-    monkeypatch.setattr(delta, "MERGED_FILES_MIN", 2)
+    monkeypatch.setattr(files, "MERGED_FILES_MIN", 2)
     for number in range(9):
         scene.export(json.dumps({"n": number}).encode())
         assert [path for path in (folder, *folder.rglob("*")) if path.stat().st_ino not in flushed] == []
