@@ -16,8 +16,6 @@ from wal import system
 from wal.entry import Buffer
 from wal.settings import BLOCK_BYTES
 
-_DURABLE_WRITES = hasattr(os, "pwritev") and hasattr(os, "RWF_DSYNC")
-
 
 class File(Protocol):
     """One open file. `direct`: writes bypass the page cache; buffer, position and length must be aligned to 4 KiB."""
@@ -132,12 +130,13 @@ def write_durably(fs: FileSystem, path: str, data: bytes) -> None:
 class RealFile:
     """A file descriptor."""
 
-    __slots__ = ("direct", "fd", "path")
+    __slots__ = ("_durable", "direct", "fd", "path")
 
     def __init__(self, fd: int, path: str, direct: bool) -> None:
         self.fd = fd
         self.path = path
         self.direct = direct
+        self._durable: RealFile | None = None
 
     def pread(self, length: int, position: int) -> bytes:
         try:
@@ -175,15 +174,23 @@ class RealFile:
         system.flush_data(self.fd)
 
     def pwrite_durably(self, data: Buffer, position: int) -> None:
-        if sys.platform == "linux" and self.direct and _DURABLE_WRITES:
-            try:
-                if os.pwritev(self.fd, (data,), position, os.RWF_DSYNC) == len(data):
-                    return
-            except OSError as error:
-                if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
-                    raise
+        if self._durable is None and self.direct:
+            self._durable = self._open_durable()
+        if self._durable is not None:
+            self._durable.pwrite(data, position)
+            return
         self.pwrite(data, position)
         self.fdatasync()
+
+    def _open_durable(self) -> RealFile | None:
+        """The same file, with writes that return when they are durable. Some builds of Python cannot ask that of a single write."""
+        if sys.platform != "linux":
+            return None
+        try:
+            fd = os.open(f"/proc/self/fd/{self.fd}", os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)  # its path may have changed
+        except OSError:
+            return None  # no descriptor is left, for example
+        return RealFile(fd, self.path, direct=True)
 
     def truncate(self, size: int) -> None:
         system.truncate(self.fd, size)
@@ -196,6 +203,8 @@ class RealFile:
             os.posix_fadvise(self.fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:
+        if self._durable is not None:
+            self._durable.close()
         if self.fd >= 0:
             os.close(self.fd)
             self.fd = -1

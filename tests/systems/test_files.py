@@ -1,5 +1,6 @@
 """The real file system behaves as the log expects it to, on every system."""
 
+import mmap
 import os
 import random
 from concurrent.futures import ThreadPoolExecutor
@@ -109,3 +110,32 @@ def test_a_secret_is_readable_only_inside_the_block(monkeypatch, memory_files):
 def test_the_url_of_a_directory_leads_back_to_it(tmp_path):
     path = tmp_path / "a b%20é"
     assert system.file_url(path).startswith("file:///") and system.path_of_url(system.file_url(path)) == path
+
+
+@pytest.mark.skipif(not system.LINUX, reason="other systems flush in a second call")
+def test_a_durable_write_is_one_call_also_after_a_rename(tmp_path, monkeypatch):
+    import fcntl
+
+    before = set(os.listdir("/proc/self/fd"))
+    file = fs.open(f"{tmp_path}/old", write=True, create=True, direct=True)
+    if not file.direct:
+        file.close()
+        pytest.skip("this file system has no direct writes")
+    fs.rename(f"{tmp_path}/old", f"{tmp_path}/new")
+    pwrite = system.pwrite
+    calls = []
+
+    def watched(fd, data, position):
+        calls.append(bool(fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_DSYNC))
+        return pwrite(fd, data, position)
+
+    monkeypatch.setattr(system, "pwrite", watched)
+    monkeypatch.setattr(system, "flush_data", lambda _: calls.append("flush"))
+    with mmap.mmap(-1, 4096) as block:
+        block.write(b"x" * 4096)
+        file.pwrite_durably(block, 0)
+        file.pwrite(block, 4096)
+    file.close()
+    assert calls == [True, False]
+    assert Path(tmp_path, "new").read_bytes() == b"x" * 8192
+    assert set(os.listdir("/proc/self/fd")) <= before
