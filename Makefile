@@ -184,7 +184,7 @@ test-compiled: compiled
 test-versions: $(STAMP)
 	$(BIN)/python -m tests.packaging.versions $(or $(VERSIONS),oldest newest)
 
-# Build the image, and run the compose file in Docker and the Helm chart in pods. Needs root, cgroup v1 and micromamba, or says so. TESTS='-k docker'
+# Build the image, and run the compose file in Docker and the Helm chart in pods. Fails without root, cgroup v1 or micromamba. TESTS='-k docker'
 containers: $(STAMP)
 	$(BIN)/python -m tests.containers.run $(TESTS)
 	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py

@@ -39,7 +39,7 @@ def why_unusable():
     if sys.platform != "linux" or os.geteuid():
         return "needs root on Linux"
     if not (CGROUPS / "memory").is_dir():
-        return "needs cgroup v1"
+        return "needs cgroup v1, and has v2. Use a virtual machine that is booted with systemd.unified_cgroup_hierarchy=0"
     missing = [name for name in (*programs.INSTALLERS, "ip", "unshare", "openssl") if not shutil.which(name)]
     return f"needs {', '.join(missing)}" if missing else ""
 

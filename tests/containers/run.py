@@ -7,8 +7,8 @@ from tests.containers import machine, programs
 
 def main(arguments):
     if reason := machine.why_unusable():
-        print(f"SKIPPED: the tests in containers: {reason}")
-        return 0
+        print(f"FAILED: no test in containers can run on this machine: it {reason}", file=sys.stderr)
+        return 1
     programs.install()
     failure = machine.execute([sys.executable, "-m", "tests.containers.images"], is_sealed=False)
     return failure or machine.execute([sys.executable, "-m", "pytest", "-m", "long", "-rs", "tests/containers", *arguments], is_sealed=True)
