@@ -296,17 +296,19 @@ def moves_away(image: MetadataImage, node: int) -> bool:
     return any(node in one.original or node in one.leaving for topic in image.topics.values() for one in topic.partitions)
 
 
-def plan_without(image: MetadataImage, node: int, alive: Collection[int]) -> list[PartitionMove]:
-    """Return the moves that empty `node`. Raises KafkaError if there are too few other nodes."""
+def plan_without(image: MetadataImage, node: int, alive: Collection[int], unfit: Collection[int] = ()) -> list[PartitionMove]:
+    """Return the moves that empty `node`. `unfit` nodes get no replica. Raises KafkaError if there are too few other nodes."""
     load = BrokerLoad.of_image(image)
     others = {number: broker for number, broker in image.brokers.items() if number != node and number in alive}
     moves = []
     for topic in image.topics.values():
         for partition in topic.partitions:
             if node in partition.replicas:
-                replicas = without_broker(partition.replicas, node, others, load)
+                allowed = {number: broker for number, broker in others.items() if number in partition.replicas or number not in unfit}
+                replicas = without_broker(partition.replicas, node, allowed, load)
                 if replicas is None:
                     needed = f"{topic.name}-{partition.partition} needs {len(partition.replicas)} nodes"
-                    raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, f"{needed}, and without node {node} only {len(others)} are running")
+                    state = "are running" if allowed == others else "are running and have neither a full disk nor a closed port"
+                    raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, f"{needed}, and without node {node} only {len(allowed)} {state}")
                 moves.append(PartitionMove(topic.topic_id, partition.partition, partition.replicas, replicas))
     return moves

@@ -120,15 +120,18 @@ class Movement:
     async def _plan(self, image: MetadataImage, node: int | None) -> tuple[PartitionMove, ...]:
         """The moves that empty `node`, or those that balance the cluster."""
         alive = self._health.alive()
+        unfit = self._health.unfit
         if node is not None:
-            return tuple(plan_without(image, node, alive))
+            return tuple(plan_without(image, node, alive, unfit))
         sizes, loads = await self._sizes(), await self._loads()
         leader_of = self._base.leaders.leader_of
         led = {
             (topic.topic_id, one.partition) for topic in image.topics.values() for one in topic.partitions if leader_of(one.group_id)[0] != NO_NODE
         }
         # On a thread, because a plan for thousands of partitions takes a second.
-        return tuple(await asyncio.to_thread(plan_balance, image, alive & image.brokers.keys(), sizes, loads, led))
+        moves = await asyncio.to_thread(plan_balance, image, alive & image.brokers.keys(), sizes, loads, led)
+        # An unfit node takes part in the plan, because moving replicas away is the remedy for its full disk.
+        return tuple(move for move in moves if unfit.isdisjoint({*move.replicas} - {*move.current}))
 
     async def _shown(self, image: MetadataImage, moves: Sequence[PartitionMove]) -> Json:
         sizes = await self._sizes()

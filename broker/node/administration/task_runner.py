@@ -109,7 +109,7 @@ class TaskRunner:
             # What came meanwhile: topics that need all nodes, or moves by others.
             if moves_away(image, task.node_id):
                 return f"moving the last partitions of node {task.node_id}"
-            waiting = plan_without(image, task.node_id, alive_nodes(self._member.driver))
+            waiting = plan_without(image, task.node_id, alive_nodes(self._member.driver), self._base.machine.policy.unfit())
         begun = tuple(waiting[: max(0, task.at_a_time - len(moving))])
         if not moving and not begun:
             if task.kind == DECOMMISSION and task.node_id == self._base.node_id:

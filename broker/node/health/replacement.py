@@ -183,7 +183,8 @@ class Replacement:
         surveys = await self._ask_all(node, alive)
         if witnesses := [other for other, survey in surveys.items() if survey.reaches_it]:
             raise Waiting(f"{nodes_text(witnesses)} can reach it", f"repair the network between node {self._base.node_id} and node {node}")
-        room = {other: int(FREE_SHARE_USED * survey.free_bytes) for other, survey in surveys.items()}
+        unfit = self._base.machine.policy.unfit()
+        room = {other: int(FREE_SHARE_USED * survey.free_bytes) for other, survey in surveys.items() if other not in unfit}
         sizes: dict[tuple[bytes, int], int] = {}
         for survey in surveys.values():
             for group, size in survey.sizes.items():

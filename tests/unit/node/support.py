@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,7 +10,7 @@ from broker.node.administration.movement import Movement
 from tests.unit.metadata.support import Replica
 
 
-def movement(replica: Replica, alive: set[int]) -> Movement:
+def movement(replica: Replica, alive: set[int], unfit: Collection[int] = ()) -> Movement:
     """Of node 1, which leads the metadata."""
 
     async def submit(operation: Any, timeout_ms: int) -> Any:
@@ -32,4 +33,5 @@ def movement(replica: Replica, alive: set[int]) -> Movement:
         leaders=SimpleNamespace(leader_of=lambda group: (1, 1)),
     )
     health: Any = SimpleNamespace(alive=lambda: frozenset(alive), leader_id=lambda: 1, task_notes=dict, restores=dict, tasks_of_nodes=list)
+    health.unfit = frozenset(unfit)
     return Movement(base, health)

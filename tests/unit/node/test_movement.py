@@ -34,6 +34,14 @@ async def test_refusals_say_what_is_missing() -> None:
     assert replica.machine.image.tasks == {}
 
 
+async def test_no_replica_moves_to_a_node_that_cannot_serve_it_but_away_from_one():
+    replica = cluster()
+    assert "neither a full disk nor a closed port" in (await refused(movement(replica, {1, 2, 3, 4}, unfit={4}).decommission(3, True)))[1]
+    assert (await movement(replica, {1, 2, 3, 4}, unfit={1}).decommission(3, True))["moves"]
+    assert not any(4 in move["replicas"] for move in (await movement(replica, {1, 2, 3, 4}, unfit={4}).rebalance(True))["moves"])
+    assert any(4 in move["replicas"] for move in (await movement(replica, {1, 2, 3, 4}, unfit={1, 2, 3}).rebalance(True))["moves"])
+
+
 async def test_a_plan_is_carried_out_as_shown_and_only_once() -> None:
     replica = cluster()
     node = movement(replica, {1, 2, 3, 4})

@@ -38,7 +38,7 @@ class Node:
         base: Any = SimpleNamespace(
             node_id=1,
             image=lambda: replica.machine.image,
-            machine=SimpleNamespace(serving=True),
+            machine=SimpleNamespace(serving=True, policy=SimpleNamespace(unfit=frozenset)),
             controller=SimpleNamespace(submit=self.submit),
             leaders=leaders,
             settings=self.settings,
@@ -85,6 +85,14 @@ def test_a_node_that_crashes_again_and_again_stays_away() -> None:
     assert absences.longer_than(0, 100_000) == []
     absences.update(100_000 + STEADY_MS, (1, 2), (1, 2))
     assert not absences.is_away(2)
+
+
+async def test_nothing_is_rebuilt_on_a_node_that_cannot_serve_it():
+    node = Node(cluster())
+    node.peers[3].silent = True
+    node.base.machine.policy.unfit = lambda: {4}
+    assert "need another node" in await node.after(2 * AFTER_MS)
+    assert node.task() is None
 
 
 async def test_a_node_that_was_paused_itself_has_not_watched_the_others() -> None:

@@ -43,7 +43,7 @@ class Node:
             node_id=1,
             incarnation=5,
             image=lambda: replica.machine.image,
-            machine=SimpleNamespace(serving=True),
+            machine=SimpleNamespace(serving=True, policy=SimpleNamespace(unfit=frozenset)),
             controller=SimpleNamespace(submit=self.submit),
             leaders=leaders,
             links=links,
