@@ -23,6 +23,8 @@ RaftFiles = dict[GroupId, tuple[int, int, int, str]]
 """Term, vote, first index and quarantine in the human-readable copy of each group's hard state."""
 RAFT_FILES_MAX = 32
 """Copies that one checkpoint replaces while the journal is being written. Each takes up to a millisecond, and producers may wait for its end."""
+STEP_BYTES = 256 << 10
+"""A step captures no further state after so many bytes. Those of all coordinators together could take longer than an election timeout."""
 DELETED_BURST, DELETED_EVERY_MS = 20, 3_000
 """Checkpoints for deleted groups: so many may follow each other at once, further ones keep this distance. Each delays records a little."""
 
@@ -39,15 +41,18 @@ class Capture:
 
     def step(self, count: int) -> bool:
         """Look at `count` logs, and capture the states that have changed since the last checkpoint. Returns whether no log is left."""
-        logs = self._left[-count:]
-        del self._left[-count:]
-        for log in logs:
+        captured_bytes = 0
+        for _ in range(count):
+            if not self._left or captured_bytes >= STEP_BYTES:
+                break
+            log = self._left.pop()
             if log.capture_state is not None and log.captured_commit != log.committed_index and not log.deleted:
                 state = log.capture_state()
                 log.captured_commit = log.committed_index if state is None else state.index  # it may still be applying committed entries
                 if state is not None:
                     self.states[log] = (state, log.incarnation)
                     self._unflushed.append(log)
+                    captured_bytes += len(state.data)
         return not self._left
 
     def again(self, log: GroupLog) -> None:

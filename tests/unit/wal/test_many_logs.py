@@ -14,7 +14,7 @@ from tests.unit.wal.segments import Change, rewrite, rolled
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import GroupRecord
 from wal.entry import group_id
-from wal.logs.checkpoint_draft import RAFT_FILES_MAX
+from wal.logs.checkpoint_draft import RAFT_FILES_MAX, STEP_BYTES, Capture
 from wal.logs.jobs import CheckpointJob
 from wal.logs.store import WalStore
 from wal.segments.durable import DurableLog
@@ -174,6 +174,15 @@ def test_the_directory_of_a_deleted_topic_is_listed_and_fsynced_once_for_all_par
     settle(logs.store)
     assert not logs.store.removing_topics() and not any("/wal/t" in path for path in logs.fs.paths())
     assert listed.count("/d/wal/t") == 2 and logs.fs.syncs - syncs < COUNT
+
+
+def test_a_step_captures_one_large_state() -> None:
+    logs = Logs()
+    for log in logs.all:
+        log.capture_state, log.captured_commit = lambda: AppliedState(1, bytes(STEP_BYTES)), -1
+    capture = Capture(logs.all)
+    for count in range(1, COUNT + 1):
+        assert capture.step(COUNT) == (count == COUNT) and len(capture.states) == count
 
 
 def test_the_store_lists_its_quarantined_logs() -> None:
