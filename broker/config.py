@@ -17,6 +17,7 @@ KIB = 1024
 MIB = 1024 * KIB
 PORT_MAX = 65_535
 WORKERS_MAX = 256
+ROUND_ROBIN, LEAST_CONNECTIONS = "round-robin", "least-connections"
 
 WORKER_STRIDE = 65_536
 """Worker k of node n is broker n + 65,536·k. Only worker 0 is named in seed_nodes."""
@@ -402,6 +403,7 @@ class WorkersConfig:
     first_port: int = key(Kind.INT, 0, "First of three ports for each worker; 0: kafka_port + 100.", 0, PORT_MAX)
     memory_limit: int = key(Kind.SIZE, 1024 * MIB, "Bytes of memory for one worker.", 128 * MIB, env=("WORKER_MEMORY_LIMIT",))
     memory_limit_total: int = key(Kind.SIZE, 0, "Bytes of memory for all workers; 0: that of the machine or cgroup.")
+    memory_reservation: int = key(Kind.SIZE, 0, "Bytes of the memory of the machine or cgroup that the workers leave to other programs.")
     memory_warning_percent: int = key(Kind.INT, 75, "Share of a memory limit above which a warning is logged.", 1, 100)
     memory_critical_percent: int = key(Kind.INT, 90, "Share of a memory limit above which a worker is restarted.", 1, 100)
     max_crashes: int = key(Kind.INT, 10, "Crashes in an hour after which a worker stays down.", 1, 1000)
@@ -430,6 +432,14 @@ class WorkersConfig:
     api_host: str = key(Kind.HOST, "127.0.0.1", "Address that the HTTP port of the supervisor binds.")
     api_port: int = key(Kind.INT, 9000, "HTTP port of the supervisor; 0: none.", 0, PORT_MAX, env=("CLUSTER_API_PORT",))
     log_stats: bool = key(Kind.BOOL, False, "Log statistics of the workers after each heartbeat.", env=("LOG_CLUSTER_STATS",))
+    balancing: str = key(
+        Kind.TEXT,
+        ROUND_ROBIN,
+        "Which worker gets the next connection to the shared port: each in turn, or the one with the fewest.",
+        choices=(ROUND_ROBIN, LEAST_CONNECTIONS),
+        name="workers.load_balancing.strategy",
+    )
+    healthy_only: bool = key(Kind.BOOL, True, "An unhealthy worker gets none, unless all are unhealthy.", name="workers.load_balancing.healthy_only")
 
 
 @dataclass(frozen=True, slots=True)
@@ -453,6 +463,7 @@ class NodeConfig:
     log_format: str = key(Kind.TEXT, "text", "Format of log lines.", choices=("text", "json"))
     log_timestamps: bool = key(Kind.BOOL, True, "Begin text log lines with the time in UTC; never under journald, which adds its own.")
     cpu_profile: bool = key(Kind.BOOL, False, "Profile the CPU from the start of the node; see docs/operations/profiling.md.")
+    low_memory_mode: bool = key(Kind.BOOL, False, "For small machines: less memory, at the price of speed (docs/operations/sizing.md).")
     admin: AdminConfig = field(default_factory=AdminConfig)
     raft_host: str = "0.0.0.0"
     raft_port: int = 9093

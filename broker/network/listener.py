@@ -9,9 +9,10 @@ import socket
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from broker.config import PLAIN_LISTENER, ListenerConfig, TlsConfig
+from broker.config import PLAIN_LISTENER, ListenerConfig, TlsConfig, WorkersConfig
 from broker.memory import UNBOUNDED_BYTES, MemoryBudget
 from broker.network.connection import Connection
 from broker.network.dispatcher import Dispatcher
@@ -26,6 +27,9 @@ from chronik._base.place import advice_for
 from raft.api import Clock
 from wal.entry import Buffer
 from wal.troubles import Trouble
+
+if TYPE_CHECKING:
+    from broker.network.balancing import Balancer
 
 log = logging.getLogger("chronik_server")
 
@@ -47,6 +51,15 @@ class ListenError(AddressError):
     """The listener could not bind its address. The text says why and what to do."""
 
 
+class Sharing(NamedTuple):
+    """How a worker shares ports with the others of its machine. `directory`: that of their Unix sockets."""
+
+    directory: Path
+    worker: int
+    config: WorkersConfig
+    is_healthy: Callable[[], bool]
+
+
 class KafkaListener:
     """Accepts client connections on all ports of a node, which share its limits.
 
@@ -55,6 +68,7 @@ class KafkaListener:
     """
 
     __slots__ = (
+        "_balancers",
         "_by_host",
         "_certificates",
         "_clock",
@@ -119,7 +133,8 @@ class KafkaListener:
         self.budget = budget if budget is not None else MemoryBudget(UNBOUNDED_BYTES)
         self.memory = self.budget.account("clients")
         self._memory_limiter = MemoryLimiter(self.budget, self._connections, clock)
-        self._servers: list[tuple[str, asyncio.AbstractServer]] = []  # with the name of its listener
+        self._servers: list[tuple[str, asyncio.Server]] = []  # with the name of its listener
+        self._balancers: dict[str, Balancer] = {}  # by the name of their listener
         self._closed: set[str] = set()  # listeners whose TLS handshakes may still end
         self._certificates: dict[TlsConfig, Certificates] = {}
         self._handshakes = Handshakes(self.limits.descriptors, self._refused)
@@ -141,8 +156,7 @@ class KafkaListener:
             self._certificates[via.tls] = Certificates(via.tls)
         self._closed.discard(via.name)
         create = partial(self._new_connection, via)
-        # The loop accepts the whole backlog before any connection can be refused, so it must fit into the reserved descriptors.
-        backlog = min(BACKLOG, max(self.limits.descriptors // 8, 16))
+        backlog = self._backlog()
         try:
             if ":" in host and is_wildcard(host):
                 server = await loop.create_server(create, sock=_dual_stack(port, reuse_port), backlog=backlog)
@@ -158,12 +172,51 @@ class KafkaListener:
         self._servers.append((via.name, server))
         log.info("Kafka listener on %s%s%s", join_address(host or "*", bound), " with TLS" if via.tls else "", via.name and f" ({via.name})")
 
+    async def share(self, via: ListenerConfig, sharing: Sharing) -> None:
+        """Take this worker's part of the connections to `via.shared_port`. Call it after `start` for `via.port`. Raises ListenError."""
+        from broker.network.balancing import Balancer  # they need Linux
+        from broker.network.shared_socket import SharedSocket
+
+        own = [(one.family, one.getsockname()) for name, server in self._servers if name == via.name for one in server.sockets]
+        address = join_address(via.host or "*", via.shared_port)
+
+        def bind() -> list[socket.socket]:
+            is_dual = ":" in via.host and is_wildcard(via.host) and socket.has_dualstack_ipv6()
+            options: dict[str, Any] = {"backlog": self._backlog(), "reuse_port": True, "dualstack_ipv6": is_dual}
+            return [socket.create_server((host, via.shared_port, *rest), family=family, **options) for family, (host, _, *rest) in own]
+
+        def count() -> int:
+            return len(self._connections) + self._handshakes.count
+
+        if not own:  # it was closed meanwhile
+            return
+        try:
+            shared = await asyncio.to_thread(SharedSocket, sharing.directory, sharing.worker, address, bind)
+        except OSError as error:
+            raise ListenError(_explain(error, via.host, via.shared_port)) from error
+        if via.name in self._closed or not self._sweeping:
+            shared.close()
+            return
+        create = partial(self._new_connection, via)
+        self._balancers[via.name] = Balancer(shared, sharing.worker, sharing.config, create, count, sharing.is_healthy)
+        log.info("Kafka listener on %s, with the other workers (%s)", address, sharing.config.balancing)
+
+    def _backlog(self) -> int:
+        """The loop accepts the whole backlog before any connection can be refused, so it must fit into the reserved descriptors."""
+        return min(BACKLOG, max(self.limits.descriptors // 8, 16))
+
+    def _report_count(self) -> None:
+        for balancer in self._balancers.values():
+            balancer.report()
+
     def close_ports(self, name: str) -> None:
         """Close the ports of one listener and their connections, at once. `start` opens them again."""
         for own, server in self._servers:
             if own == name:
                 server.close()
         self._servers = [(own, server) for own, server in self._servers if own != name]
+        if name in self._balancers:
+            self._balancers.pop(name).close()
         self._closed.add(name)
         for connection in list(self._connections):
             if connection.via.name == name:
@@ -175,6 +228,8 @@ class KafkaListener:
         servers, self._servers = self._servers, []
         for _, server in servers:
             server.close()
+        while self._balancers:
+            self._balancers.popitem()[1].close()
         self._handshakes.stop()
         for connection in list(self._connections):
             connection.stop_reading()
@@ -223,6 +278,7 @@ class KafkaListener:
         self._by_host[host] += 1
         self.stats.connections += 1
         self.stats.connections_opened += 1
+        self._report_count()
         self.opened(connection)
         return True
 
@@ -234,6 +290,7 @@ class KafkaListener:
         if connection in self._connections:
             self._connections.discard(connection)
             self.stats.connections -= 1
+            self._report_count()
             host = canonical_host(host_of(connection.peer))
             self._by_host[host] -= 1
             if not self._by_host[host]:

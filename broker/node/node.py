@@ -118,7 +118,7 @@ class ClientSide:
         self._throttling.update()
         self.listener.admit = self._throttling.addresses.admit
         self._authentication.attach(self.listener, config.open_listeners)
-        self.ports = Ports(base, self.listener, member.limping.stand_aside)
+        self.ports = Ports(base, self.listener, member.limping.stand_aside, health.wants_clients)
         self._base = base
 
     def on_image(self, old: MetadataImage, new: MetadataImage) -> None:

@@ -146,7 +146,7 @@ _OWN_SETTINGS = """
 _OWN_KEYS = """
     kafka_host kafka_port shared_port advertised_host advertised_port admin_host admin_port services_host
     schema_registry_port rest_proxy_port rest_proxy_url data_dir kafka_setup allow_open_ports log log_format log_timestamps cpu_profile
-    accept_differences
+    accept_differences low_memory_mode
 
     kafka_tls.cert_file kafka_tls.key_file kafka_tls.client_ca_file kafka_tls.live_ca_file oauth.jwks_url oauth.ca_file
     admin.socket admin.tls_cert_file admin.tls_key_file admin.tls_client_ca_file admin.tls_ca_file
@@ -172,6 +172,7 @@ _OWN_KEYS = """
 
     workers.count workers.min workers.max workers.first_port workers.listeners workers.node_tls workers.api_host workers.api_port workers.log_stats
     workers.memory_limit workers.memory_limit_total workers.memory_warning_percent workers.memory_critical_percent
+    workers.memory_reservation workers.load_balancing.strategy workers.load_balancing.healthy_only
     workers.max_crashes workers.restart_delay_ms workers.grace_period_ms workers.shutdown_timeout_ms workers.heartbeat_interval_ms
     workers.health_check_interval_ms workers.health_check_timeout_ms workers.health_check_max_failures
     workers.ipc_timeout_ms workers.ipc_max_message_size workers.ipc_compression

@@ -11,6 +11,7 @@ from broker.io import audit
 from broker.io.cluster_time import UNKNOWN
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
+from broker.node.health import own_check
 from broker.node.health.certificate_watch import CertificateWatch
 from broker.node.health.differences import NOTICE, Differences
 from broker.node.health.disk_forecast import DiskForecast, DiskTrend
@@ -55,6 +56,8 @@ CLOCK_SKEW_MS = 1_000
 STALL_MS = 1_000
 DISK_SHORT = frozenset({"disk_full", "disk_nearly_full"})
 CANNOT_SERVE = frozenset({"disk_full", "other_disk_full", "port_closed"})
+KEEPS_CLIENTS = ("listener_closed", own_check.CODE)
+"""With these problems, a worker is unhealthy, but serves its clients as well as the others do."""
 QUARANTINED_SHOWN_MAX = 10
 
 _STAGES = {
@@ -71,6 +74,7 @@ class Health:
         """`notes`: by task id, what each task that this node carries out is doing."""
         self._base = base
         self._progress = progress
+        self._is_unhealthy = False
         self._notes = notes
         self.local_tasks = LocalTasks(base)
         self.disk = DiskWatch(base.store.disks, base.store, base.slowest_flush, base.tasks.spawn)
@@ -99,6 +103,7 @@ class Health:
         if self._progress.stage == "ready":
             problems = self.problems()
             self._log.note(now_ms, problems)
+            self._is_unhealthy = any(one.severity == UNHEALTHY and one.code not in KEEPS_CLIENTS for one in problems)
             self.unfit = frozenset(one.node_id for one in problems if one.code in CANNOT_SERVE and one.node_id is not None)
             left_bytes = self.disk.free_bytes - self._base.store.space_needed_bytes
             self._forecast.note(now_ms, left_bytes, problems)
@@ -107,6 +112,10 @@ class Health:
                 self.restart_watch.run(now_ms)
 
     # -- what this node knows ---------------------------------------------------------------------------------------
+
+    def wants_clients(self) -> bool:
+        """Whether this worker is healthy enough for new connections, as of the last `run`."""
+        return self._progress.stage == "ready" and not self._is_unhealthy
 
     def alive(self) -> frozenset[int]:
         """This node and the nodes that respond to it."""

@@ -18,9 +18,9 @@ from broker.io.machine import memory_bytes
 from broker.metadata.levels import FEATURE_LEVEL, is_finalized
 from broker.metadata.operations.acls import acls_are_enforced
 from broker.metrics import Family
-from broker.node.health import kafka_exporter, own_check
+from broker.node.health import kafka_exporter
 from broker.node.health.exposure import open_ports, restricts_clients
-from broker.node.health.health import Health
+from broker.node.health.health import KEEPS_CLIENTS, Health
 from broker.node.health.metrics import families
 from broker.node.health.neighbours import Received
 from broker.node.health.problems import UNHEALTHY, status_of, utc
@@ -257,7 +257,7 @@ class NodeView:
         apis = self._base.stats.apis.values()
         produce = [api for api in apis if api.name == "Produce"]
         return {
-            "ready": self.ready(["listener_closed", own_check.CODE])[0] == 200,  # the supervisor would otherwise never finish its start
+            "ready": self.ready(KEEPS_CLIENTS)[0] == 200,  # the supervisor would otherwise never finish its start
             "closed_listeners": [one.name for one in self._base.config.listeners if one.closed],
             "secured": self.secured(),
             "incarnation": self._base.incarnation,

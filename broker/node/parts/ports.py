@@ -11,7 +11,7 @@ from functools import partial
 
 from broker.config import ListenerConfig
 from broker.io.tasks import OneAtATime
-from broker.network.listener import KafkaListener
+from broker.network.listener import KafkaListener, Sharing
 from broker.node.parts.base import NodeBase
 from broker.settings.guards import Guard, demanded, guards_of
 from wal.troubles import UNTIL_CLEARED, Trouble
@@ -38,10 +38,13 @@ class Ports:
     `stand_aside(True)` keeps leaderships away from this node.
     """
 
-    def __init__(self, base: NodeBase, listener: KafkaListener, stand_aside: Callable[[bool], None]) -> None:
+    def __init__(
+        self, base: NodeBase, listener: KafkaListener, stand_aside: Callable[[bool], None], is_healthy: Callable[[], bool] = lambda: True
+    ) -> None:
         self._base = base
         self._listener = listener
         self._stand_aside = stand_aside
+        self._is_healthy = is_healthy
         self._opening = OneAtATime(partial(base.tasks.spawn, essential=True))
         self._lacked: dict[str, set[Guard]] = {}
         self._bound: set[str] = set()
@@ -94,10 +97,18 @@ class Ports:
         while (via := self._next_to_open()) is not None:
             await self._listener.start(via.host, via.port, via=via)
             if via.shared_port:
-                await self._listener.start(via.host, via.shared_port, reuse_port=True, via=via)
+                await self._open_shared(via)
             self._bound.add(via.name)
             if via.name in self.closed:  # meanwhile
                 self._close(via)
+
+    async def _open_shared(self, via: ListenerConfig) -> None:
+        """The system spreads the connections over nodes that are no workers."""
+        config = self._base.config
+        if config.worker is None or config.admin.socket is None:
+            await self._listener.start(via.host, via.shared_port, reuse_port=True, via=via)
+        else:
+            await self._listener.share(via, Sharing(config.admin.socket.parent, config.worker, config.workers, self._is_healthy))
 
     def _close(self, via: ListenerConfig) -> None:
         self._bound.discard(via.name)
