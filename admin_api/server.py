@@ -10,7 +10,7 @@ import asyncio
 import errno
 import logging
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -62,6 +62,40 @@ class Handle:
             listener.close()
         if self._live is not None:
             await self._live.stop()
+
+
+class OnDemand:
+    """An admin server that is loaded when its first client connects. The web framework takes a quarter of the memory of an idle node."""
+
+    def __init__(self, listeners: list[socket.socket], start: Callable[[], Awaitable[Handle]], gateway: Gateway) -> None:
+        self._listeners = listeners
+        self._gateway = gateway
+        self._handle: Handle | None = None
+        self._loading = asyncio.create_task(self._load(start), name="admin")
+
+    async def _load(self, start: Callable[[], Awaitable[Handle]]) -> None:
+        loop, connected = asyncio.get_running_loop(), asyncio.Event()
+        for listener in self._listeners:
+            loop.add_reader(listener.fileno(), connected.set)
+        try:
+            await connected.wait()
+        finally:
+            for listener in self._listeners:
+                loop.remove_reader(listener.fileno())
+        try:
+            self._handle = await start()
+        except Exception:
+            log.exception("the admin interface cannot start, so its port is closed; restart the node")
+
+    async def stop(self) -> None:
+        self._loading.cancel()
+        await asyncio.wait([self._loading])
+        if self._handle is not None:
+            await self._handle.stop()
+            return
+        for listener in self._listeners:
+            listener.close()
+        await self._gateway.stop()
 
 
 def _listen(host: str, port: int, flag: str, service: str = "admin interface") -> socket.socket:
@@ -129,8 +163,9 @@ async def serve(
     diagnostics: ClusterDiagnostics,
     config: AdminConfig,
     directory: Path | None = None,
-) -> Handle:
-    """Start the admin interface of a node. `directory`: where its local token is kept. See `serve_app`."""
+    on_demand: bool = False,
+) -> Handle | OnDemand:
+    """Start the admin interface of a node. `directory`: where its local token is kept. `on_demand`: see `OnDemand`. See `serve_app`."""
     token = LocalToken(directory) if directory is not None else None
     gateway = Gateway(lambda: diagnostics.gateway)
     diagnostics.gateway.schemas.ask = gateway.judge
@@ -148,6 +183,9 @@ async def serve(
         app = create_app(view, operations, tasks, diagnostics, config, token, gateway)
         return Correlating(app), LiveFeed(gateway, view, config, token)
 
+    if on_demand:
+        listeners = await _open(config.host, config.port, "--admin-port", config.socket, token)
+        return OnDemand(listeners, partial(_start, create, listeners, bool, config.tls), gateway)
     return await serve_app(create, config.host, config.port, local=config.socket, busy=view.is_electing, token=token, tls=config.tls)
 
 
@@ -182,14 +220,35 @@ async def serve_app(
     `create` makes the application, and what takes WebSocket connections, if anything does. It runs on a thread, because of its imports.
     `local`: a Unix socket on which the server listens, too. `busy`: whether the imports, a second of CPU time, should wait for a client.
     """
-    listeners = [_listen(host, port, flag)]
+    return await _start(create, await _open(host, port, flag, local, token), busy, tls)
+
+
+@contextmanager
+def _closed_on_error(listeners: list[socket.socket]) -> Iterator[None]:
     try:
+        yield
+    except BaseException:
+        for listener in listeners:
+            listener.close()
+        raise
+
+
+async def _open(host: str, port: int, flag: str, local: Path | None, token: LocalToken | None) -> list[socket.socket]:
+    listeners = [_listen(host, port, flag)]
+    with _closed_on_error(listeners):
         if local is not None:
             from admin_api.local import listen
 
             listeners.append(listen(local))
         if token is not None:
             await _save(token)
+    return listeners
+
+
+async def _start(
+    create: Callable[[], tuple[ASGIApp, LiveFeed | None]], listeners: list[socket.socket], busy: Callable[[], bool], tls: TlsConfig | None
+) -> Handle:
+    with _closed_on_error(listeners):
         await _postpone(listeners, busy)
         started, stopping = asyncio.Event(), asyncio.Event()
         server, live = await asyncio.to_thread(_build, create, started, stopping, tls)
@@ -200,8 +259,4 @@ async def serve_app(
         if task.done():
             task.result()
             raise OSError(errno.ECANCELED, "the admin interface stopped while it was starting; see the log")
-    except BaseException:
-        for listener in listeners:
-            listener.close()
-        raise
     return Handle(server, task, stopping, listeners, live)

@@ -23,8 +23,9 @@ from broker.io.container import this_container
 from broker.io.machine import lack_of_memory, memory_budget_bytes, memory_bytes, shared_budget_bytes
 from chronik import _processes as processes
 from chronik._command.hints import as_typed
-from cli.config import ConfigError
+from cli.config import ConfigError, Settings
 from cli.config.keys import KEYS
+from cli.config.sources import take_environment
 from cli.exits import Exit, StartError, check_port, ctl_command, describe_exit, next_command, shown
 from cli.hosts import Hosts
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH, outgoing_ports
@@ -197,7 +198,8 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
         **kafka_settings,
     }
     budget_bytes = shared_budget_bytes(memory_bytes(), brokers)
-    if budget_bytes < memory_budget_bytes() and plan.workers == 1:  # a supervisor gives its workers small budgets
+    has_small_budget = plan.workers > 1 or _is_low_memory_mode()  # a supervisor gives its workers small budgets, too
+    if budget_bytes < memory_budget_bytes() and not has_small_budget:
         kafka.setdefault("queued.max.request.bytes", str(budget_bytes))
     seeds = [f"{other.node_id}@{HOST}:{other.raft_port}" for other in plans]
     lines = [
@@ -233,6 +235,12 @@ def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapp
     temporary = plan.config_path.with_suffix(".tmp")
     temporary.write_text("\n".join(lines) + "\n", encoding="utf-8")
     temporary.replace(plan.config_path)
+
+
+def _is_low_memory_mode() -> bool:
+    settings = Settings()
+    take_environment(settings, os.environ)
+    return settings.values["low_memory_mode"] is True
 
 
 def hide_from_git(root: Path) -> None:

@@ -74,7 +74,7 @@ def run_resolved(
             from cli import workers  # slow to import
 
             return workers.run(config, on_ready, follows)
-        allocator.tune(os.environ, budget_bytes(config))
+        allocator.tune(os.environ, budget_bytes(config), config.low_memory_mode)
         prepare_directory(config)
         check_ports(config)
         for warning in file_modes.restrict_existing_files(config):
@@ -113,6 +113,8 @@ def _log_surroundings(config: NodeConfig) -> None:
     lack = lack_of_memory(memory_bytes())
     if lack:
         log.warning("%s", lack)
+    if config.workers.memory_reservation and not has_workers(config):
+        log.warning("workers.memory_reservation has no effect on a node without workers; lower queued.max.request.bytes instead")
     container = this_container()
     if container is None:
         return
@@ -265,7 +267,8 @@ async def _supervise(config: NodeConfig, run_node: RunNode, on_ready: Callable[[
     started = loop.time()
     stopping = False
     settle = interpreter.collect_when_ready(loop.call_later)
-    allocator.return_surplus(os.environ, loop.call_later)
+    return_memory = allocator.keep_returning_unused if config.low_memory_mode else allocator.return_surplus
+    return_memory(os.environ, loop.call_later)
 
     def ready() -> None:
         settle()
@@ -274,7 +277,7 @@ async def _supervise(config: NodeConfig, run_node: RunNode, on_ready: Callable[[
 
     from admin_api.server import serve
 
-    admin = partial(serve, directory=config.data_dir)
+    admin = partial(serve, directory=config.data_dir, on_demand=config.low_memory_mode)
     task = asyncio.ensure_future(run_node(config, ready, admin, lambda budget: allocator.keep_within_budget(os.environ, budget, loop.call_later)))
 
     def stop(name: str) -> None:

@@ -157,6 +157,8 @@ def check_memory(config: NodeConfig, number: int) -> None:
     advice = "lower workers.memory_limit"
     if total := config.workers.memory_limit_total:
         needed, advice = max(min(needed, total), number * KEYS["workers.memory_limit"].low), "change workers.memory_limit_total"
+    if config.workers.memory_reservation:
+        advice = f"{advice}, or lower workers.memory_reservation"
     if needed > available:
         text = f"Insufficient memory for {number} workers. Required: {needed // MIB}MB, Available: {available // MIB}MB; start fewer, or {advice}"
         raise StartError(Exit.USAGE, text)

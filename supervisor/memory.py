@@ -16,7 +16,8 @@ log = logging.getLogger("chronik_server")
 
 def total_memory(config: WorkersConfig) -> int:
     """Bytes for all workers together."""
-    return min(config.memory_limit_total or memory_bytes(), memory_bytes())
+    available = max(memory_bytes() - config.memory_reservation, 0)
+    return min(config.memory_limit_total or available, available)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,9 @@ class MemoryGuard:
             if text := self._growth[worker.pid].add(now_s, size):
                 log.warning("%s may have a memory leak: %s; see `kraft-ctl memory-stats`", worker.name, text)
         uses = [(f"{worker.name} uses", size, config.memory_limit, "workers.memory_limit") for worker, size in used.items()]
-        uses.append(("all workers use", sum(used.values()), self.total_bytes, "workers.memory_limit_total"))
+        is_reserved = config.memory_reservation and self.total_bytes != config.memory_limit_total
+        total_key = "what workers.memory_reservation leaves" if is_reserved else "workers.memory_limit_total"
+        uses.append(("all workers use", sum(used.values()), self.total_bytes, total_key))
         high = {
             who: (size / limit, f"{who} {size >> 20} MB of memory, {size / limit:.0%} of {key} ({limit >> 20} MB)")
             for who, size, limit, key in uses

@@ -45,6 +45,8 @@ GROWTH_BYTES_PER_S = 1024 * MIB
 CEILING_INTERVAL_S_MIN = 0.01
 
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -2, -3, -8
+_FRUGAL = ((_M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES), (_M_TRIM_THRESHOLD, 16 * MIB), (_M_TOP_PAD, MIB), (_M_ARENA_MAX, 1))
+FRUGAL_INTERVAL_S = 5.0
 
 
 def _libc(env: Mapping[str, str], function: str) -> Any:
@@ -54,8 +56,11 @@ def _libc(env: Mapping[str, str], function: str) -> Any:
     return getattr(ctypes.CDLL(None), function, None)
 
 
-def tune(env: Mapping[str, str], budget_bytes: int) -> bool:
-    """Set malloc's limits for this process; call it before the first large allocation. False when switched off or impossible."""
+def tune(env: Mapping[str, str], budget_bytes: int, is_frugal: bool = False) -> bool:
+    """Set malloc's limits for this process; call it before the first large allocation. False when switched off or impossible.
+
+    `is_frugal`: keep little freed memory for later.
+    """
     if (mallopt := _libc(env, "mallopt")) is None:
         return False
     # 32 MiB is the largest mmap threshold that glibc accepts on 64 bits.
@@ -65,7 +70,7 @@ def tune(env: Mapping[str, str], budget_bytes: int) -> bool:
         (_M_TOP_PAD, TOP_PAD_BYTES),
         (_M_ARENA_MAX, ARENAS_MAX if budget_bytes >= SMALL_BUDGET_BYTES else 1),
     )
-    results = [mallopt(option, value) == 1 for option, value in wanted]  # a list: set all options even if one is refused
+    results = [mallopt(option, value) == 1 for option, value in (_FRUGAL if is_frugal else wanted)]  # a list: set all options even if one is refused
     return all(results)
 
 
@@ -155,6 +160,12 @@ def return_unused(env: Mapping[str, str]) -> None:
     trim = _libc(env, "malloc_trim")
     if trim is not None:
         trim(0)
+
+
+def keep_returning_unused(env: Mapping[str, str], later: Callable[[float, Callable[[], None]], object]) -> None:
+    """Return all unused memory every few seconds, in place of `return_surplus`."""
+    return_unused(env)
+    later(FRUGAL_INTERVAL_S, lambda: keep_returning_unused(env, later))
 
 
 def return_surplus(env: Mapping[str, str], later: Callable[[float, Callable[[], None]], object]) -> None:

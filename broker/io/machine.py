@@ -49,6 +49,12 @@ def memory_bytes(root: Path = Path("/")) -> int:
     return min(memory_limits(root).values(), default=system.physical_memory_bytes())
 
 
+def swapped_bytes(root: Path = Path("/")) -> int:
+    """Memory of this process that is in swap; 0 on systems that do not tell."""
+    _, found, rest = text_of(root / "proc/self/status").partition("\nVmSwap:")
+    return 1024 * int(rest.split()[0]) if found else 0
+
+
 def lack_of_memory(memory: int, nodes: int = 1) -> str:
     """Why `memory` bytes are too few for the nodes that share them, as "what; what to do"; "" if they are enough."""
     if memory >= nodes * NODE_BYTES_MIN:

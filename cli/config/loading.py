@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from broker.config import (
+    MIB,
     Kind,
 )
 from broker.io.log_levels import parse_levels, why_without_effect
@@ -31,6 +32,9 @@ from cli.config.resolve import data_dir, default_data_dir
 from cli.config.settings import ConfigError, Settings
 from cli.config.sources import DEFAULT_FILE, take_environment, take_file
 from wal.disks import FOLDERS
+
+SMALL_DEFAULTS = {"cluster.storage.log_cache_size": 2 * MIB, "cluster.raft.max_pending_bytes": 8 * MIB, "workers.memory_limit": 384 * MIB}
+SMALL_BUDGET_BYTES = 128 * MIB
 
 
 def find_file(flag: str | None, env: Mapping[str, str]) -> Path | None:
@@ -61,6 +65,7 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
     for name, text in (kafka_flags or {}).items():
         settings.put_kafka(name, text, "flag")
     take_kafka_settings(settings, env, default_data_dir())
+    _use_small_defaults(settings)
     jaas = JaasFile(env)
     derive_keys(settings, default_data_dir(), jaas)
     if "workers.api_host" in settings.invalid:  # a node with one worker does not use it
@@ -79,6 +84,17 @@ def load(flags: Mapping[str, Any], env: Mapping[str, str], path: Path | None, ka
     _warn_of_kafka_settings(settings, env)
     _warn_of_log_targets(settings)
     return settings
+
+
+def _use_small_defaults(settings: Settings) -> None:
+    """With low_memory_mode. Values that are set stay."""
+    if settings.values["low_memory_mode"] is not True:
+        return
+    for name, value in SMALL_DEFAULTS.items():
+        if not settings.given(name):
+            settings.put(name, value, "low_memory_mode")
+    if "queued.max.request.bytes" not in settings.kafka:
+        settings.put_kafka("queued.max.request.bytes", SMALL_BUDGET_BYTES, "low_memory_mode")
 
 
 def _read_paths(settings: Settings) -> None:

@@ -14,6 +14,7 @@ from broker.settings.kept import configured_value
 from broker.settings.names import is_for_listeners, is_secret
 from chronik._kafka.errors import KafkaError
 from chronik._values.text import bare, quoted
+from cli.config.equivalents import advice_in
 from cli.config.inputs import Inputs
 from cli.config.kafka_settings import is_kafka_setting
 from cli.config.keys import DECLARED, KEYS, read_value
@@ -58,6 +59,9 @@ class Settings:
 
     def put(self, name: str, raw: Any, origin: str, optional: bool = False) -> None:
         """Set one value, or record its problem. An invalid `optional` one is ignored with a warning."""
+        if name not in KEYS and (known := advice_in(name, raw)):
+            self.problems += [f"unknown key {quoted(inner)} ({origin}); {advice}" for inner, advice in known]
+            return
         if name not in KEYS:
             hint = "; Kafka's settings belong under [kafka], or after --kafka-setting" if name in BROKER_SETTINGS else nearest(name, KEYS)
             self.problems.append(f"unknown key {quoted(name)} ({origin}){hint}")

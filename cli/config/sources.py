@@ -13,6 +13,7 @@ from broker.config import Key, Kind
 from broker.settings import BROKER_SETTINGS
 from chronik._values.properties import parse_properties
 from chronik._values.text import bare, read_text_file
+from cli.config.equivalents import advice_on
 from cli.config.kafka_settings import is_kafka_setting
 from cli.config.keys import KEYS, SECTIONS
 from cli.config.settings import ConfigError, Settings, nearest
@@ -133,10 +134,17 @@ def take_environment(settings: Settings, env: Mapping[str, str]) -> None:
     for name in sorted(env):
         if setting := setting_name(name, _KAFKA_ENV_PREFIX):
             settings.put_kafka(setting, env[name], f"environment {name}")
+        elif name not in known and _is_meant_for_a_node(name) and (advice := advice_on(name.removeprefix(_ENV_PREFIX))):
+            settings.warnings.append(f"environment variable {name} is ignored: {advice}")
         elif name.startswith(_ENV_PREFIX) and name not in known:
             settings.warnings.append(f"environment variable {name} is unknown and ignored{nearest(name, known)}")
         elif name.startswith("\ufeff" + _ENV_PREFIX):
             settings.warnings.append(f"environment variable {name[1:]} is ignored: its file begins with a byte order mark; save it without one")
+
+
+def _is_meant_for_a_node(variable: str) -> bool:
+    """The last two belong to the same family as CLUSTER_WORKERS, which acts."""
+    return variable.startswith((_ENV_PREFIX, "WORKER_POOL_", "ENABLE_WORKER_VALIDATION"))
 
 
 def is_service_link(variable: str, text: str) -> bool:

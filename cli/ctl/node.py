@@ -9,6 +9,7 @@ import typer
 
 from chronik._values.size import size_text
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
+from cli.ctl.memory import memory_stats
 from cli.ctl.output import table
 from cli.ctl.quantiles import percentiles
 
@@ -16,7 +17,6 @@ SLOW_MS = 100
 PINGS = {"node_id": "ID", "addr": "ADDRESS", "round_trip_ms": "MS", "state": "STATE"}
 LINKS = {"from": "FROM", "to": "TO", "connected": "CONNECTED", "reason": "REASON"}
 PEERS = {"node_id": "ID", "voter": "VOTER", "responds": "RESPONDS", "match_index": "MATCH INDEX"}
-MEMORY = {"component": "COMPONENT", "used": "USED", "max": "MAX"}
 
 TopicFlag = Annotated[str, typer.Option("--topic", help="A topic whose partition is meant. Default: the cluster's metadata.")]
 PartitionFlag = Annotated[int, typer.Option("--partition", help="Number of the partition.", min=0)]
@@ -77,25 +77,6 @@ def connectivity_test(session: Session) -> Answer:
             if one["node_id"] != member["node_id"]
         ]
     return Answer(rows, table(rows, LINKS), Exit.OK if all(row["connected"] for row in rows) else Exit.FAILED)
-
-
-def memory_stats(session: Session) -> Answer:
-    """Show what the memory of a node is used for.
-
-    The first components share one budget; `clients` are the connections. The last ones have limits of their own.
-    """
-    metrics = session.admin().metrics()
-    budget = metrics["chronik_memory_budget_bytes"][""]
-    used = {name.partition('"')[2].rstrip('"'): value for name, value in metrics["chronik_memory_used_bytes"].items()}
-    sizes: dict[str, tuple[float, float | None]] = {name: (value, None) for name, value in used.items()}
-    sizes["all together"] = sum(used.values()), budget
-    for labels, value in metrics.get("chronik_memory_part_bytes", {}).items():
-        sizes[labels.partition('"')[2].rstrip('"')] = value, metrics["chronik_memory_part_limit_bytes"][labels]
-    rows = [{"component": name, "used_bytes": int(value), "max_bytes": limit and int(limit)} for name, (value, limit) in sizes.items()]
-    shown = [
-        {"component": name, "used": size_text(int(value)), "max": size_text(int(limit)) if limit else None} for name, (value, limit) in sizes.items()
-    ]
-    return Answer(rows, table(shown, MEMORY))
 
 
 def disk_stats(session: Session) -> Answer:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import groupby
 
 from broker.coordinator.groups.lag import LagStatus
+from broker.io.machine import memory_bytes, swapped_bytes
 from broker.metadata.levels import FEATURE_LEVEL, is_finalized
 from broker.metrics import COUNTER, GAUGE, HISTOGRAM, Family, Sample, counter, gauge, histogram
 from broker.network.phases import Sampler
@@ -29,6 +30,7 @@ from raft.core.core import Role
 from raft.group import RaftGroup
 from wal.entry import META_TOPIC
 from wal.metrics import Histogram
+from wal.system import resident_bytes
 
 _STATES = {Role.FOLLOWER: 0, Role.LEADER: 1, Role.CANDIDATE: 2, Role.PRE_CANDIDATE: 2}
 _MS_TO_SECONDS = 0.001
@@ -218,6 +220,9 @@ def _limits(base: NodeBase) -> Iterator[Family]:
     yield gauge("chronik_memory_budget_bytes", "Memory that clients, the log and reads may take together.", memory.limit_bytes)
     used = tuple(Sample({"for": name}, account.used_bytes) for name, account in memory.accounts.items())
     yield Family("chronik_memory_used_bytes", GAUGE, "Memory counted in the budget, by account.", used)
+    yield gauge("chronik_memory_resident_bytes", "Resident memory of this process.", resident_bytes())
+    yield gauge("chronik_memory_swap_bytes", "Memory of this process that is in swap. Linux only.", swapped_bytes())
+    yield gauge("chronik_memory_machine_bytes", "Memory of the machine, or the limit of the container.", memory_bytes())
     yield counter("chronik_memory_short_total", "How often more than three quarters of the memory budget were used.", memory.times_short)
     yield histogram("chronik_loop_pause_seconds", "How late a timer of the event loop was.", watchdog.pauses_ms, _MS_TO_SECONDS)
     yield counter("chronik_callback_errors_total", "Unexpected errors in callbacks of the event loop.", watchdog.callback_errors)

@@ -43,6 +43,8 @@ from wal.troubles import Troubles
 from wal.twofold import copy_of, read_twofold
 
 INCARNATION_FILE = "incarnation"
+SMALL_BUFFER_BYTES = 256 << 10
+"""For writes to the disk, in place of a huge page."""
 FLUSH_BUCKETS_MS = (0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000)
 
 
@@ -70,6 +72,8 @@ class NodeBase:
         settings = replace(environment.wal, segment_bytes=config.storage.segment_size_bytes, flush_entries_max=entries, flush_bytes_max=size)
         settings = replace(settings, cache_bytes=self.memory.part(config.storage.log_cache_bytes), write_once_bytes=config.storage.write_once_bytes)
         settings = replace(settings, overhead_bytes_max=min(settings.overhead_bytes_max, self.memory.limit_bytes // 16))
+        if config.low_memory_mode:
+            settings = replace(settings, buffer_bytes=SMALL_BUFFER_BYTES)
         self.store = WalStore.open(self.files, self.directory, settings, newest_timestamp, self.wall_time_ms)
         self.store.access.now_ms = self.clock.now_ms
         self.quarantine = beside_segments(self.files, self.directory, "quarantine")

@@ -86,6 +86,16 @@ def test_too_little_memory_is_refused(tmp_path: Path, monkeypatch: pytest.Monkey
         workers.check_memory(settings(tmp_path, workers__memory_limit_total=GIB), 9)
 
 
+def test_the_reserved_memory_is_left_to_other_programs(tmp_path, monkeypatch):
+    monkeypatch.setattr("supervisor.memory.memory_bytes", lambda: 4 * GIB)
+    monkeypatch.setattr("cli.workers.cores", lambda: 8)
+    assert [workers.count(settings(tmp_path, workers__count="auto", workers__memory_reservation=size)) for size in (0, "1.5GiB")] == [4, 2]
+    with pytest.raises(StartError, match=r"Required: 4096MB, Available: 3840MB; .* or lower workers.memory_reservation"):
+        workers.check_memory(settings(tmp_path, workers__memory_reservation="256MiB"), 4)
+    with pytest.raises(StartError, match="Available: 0MB"):
+        workers.check_memory(settings(tmp_path, workers__memory_reservation="5GiB"), 2)
+
+
 @pytest.mark.parametrize(("total", "budget"), [(0, GIB // 4), (GIB, GIB // 8)])
 def test_the_memory_budget_follows_the_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, total: int, budget: int) -> None:
     monkeypatch.setattr("supervisor.memory.memory_bytes", lambda: 64 * GIB)

@@ -134,6 +134,14 @@ def test_memory_thresholds(caplog: pytest.LogCaptureFixture, sizes: tuple[int, i
         assert (found and (found.worker.pid, found.urgent)) == expected and len(caplog.messages) == warnings
 
 
+def test_a_worker_is_restarted_before_the_workers_take_the_reserved_memory(monkeypatch):
+    monkeypatch.setattr("supervisor.memory.memory_bytes", lambda: 200)
+    workers = [Mock(SimpleNamespace(name=""), pid=pid, memory_bytes=size) for pid, size in enumerate((68, 70), 1)]
+    assert MemoryGuard(WorkersConfig(memory_limit=100)).check(0, workers) is None
+    found = MemoryGuard(WorkersConfig(memory_limit=100, memory_reservation=50)).check(0, workers)
+    assert found.worker.pid == 2 and "92% of what workers.memory_reservation leaves" in found.reason
+
+
 async def test_heartbeats_feed_the_statistics_in_the_log(stand_ins: StandIns, caplog: pytest.LogCaptureFixture) -> None:
     async with stand_ins.running(1, WorkersConfig(heartbeat_interval_ms=10, log_stats=True)):
         stand_ins.respond("load", ready=True, incarnation=1, requests=9)
