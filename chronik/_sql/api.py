@@ -146,7 +146,7 @@ def read_topic(
         topics = source.topics()
         if topic not in topics:
             raise explain_missing(source, topic, topics)
-        table = Table(Link(source, patience_s), report, topic, window, schema)
+        table = Table(Link(source, patience_s), report, topic, window, schema, has_uuids=False)
     except GapError as error:
         raise GapError(f"{error}. To go on nevertheless, read without after=") from None
     except SqlError as error:

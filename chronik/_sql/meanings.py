@@ -6,15 +6,13 @@ A declaration counts only if all values of the sample bear it out. Otherwise the
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import chain
 from typing import Any
 
 import pyarrow as pa
 from pyarrow import types
 
-from chronik._formats.text_types import ANY_NAME, TYPES_HEADER
-from chronik._sql import json_values
+from chronik._formats.text_types import ANY_NAME, TYPES_HEADER, Meanings, Path, read_types
 from chronik._sql.arrays import convert, own_type
 from chronik._sql.records import Records, read_headers
 from chronik._sql.types import DECIMALS, DEPTH_MAX, JSON, UUID, innermost
@@ -33,28 +31,30 @@ _HEADER_NAME = TYPES_HEADER.encode()
 class Meaning:
     """What is declared for the values at one place, and for the fields inside them. The items of a list have the place of the list."""
 
-    def __init__(self, depth: int = 0) -> None:
-        self._depth = depth
+    def __init__(self) -> None:
         self._fields: dict[str, Meaning] = {}
         self._declared: set[str] = set()
         self._refuted: set[pa.DataType] = set()
         self._has_lists = False
 
-    def declare(self, meanings: Any) -> None:
-        """`meanings`: see `text_types`. It may come from any producer, so what is unknown is ignored."""
-        if isinstance(meanings, str) and meanings in _TYPES:
-            self._declared.add(meanings)
-        elif isinstance(meanings, dict) and self._depth < DEPTH_MAX:
+    def declare(self, meanings: Meanings | str | None) -> None:
+        """An unknown meaning is ignored."""
+        if isinstance(meanings, dict):
             for name, inner in meanings.items():
-                self._fields.setdefault(name, Meaning(self._depth + 1)).declare(inner)
+                self._at((name,)).declare(inner)
+        elif meanings in _TYPES:
+            self._declared.add(meanings)
 
     def declare_from_headers(self, records: Records) -> None:
         if not records.may_contain(_HEADER_NAME):
             return
         by_ending = {one[one.index(_HEADER_NAME) :]: one for one in records.headers if one is not None and _HEADER_NAME in one}
         for content in {dict(read_headers(one)).get(TYPES_HEADER) for one in by_ending.values()}:
-            with suppress(*json_values.DECODE_ERRORS):
-                self.declare(json_values.decoder().decode(content or b""))
+            for path, meaning in read_types(content or b""):
+                self._at(path[:DEPTH_MAX]).declare(meaning)
+
+    def _at(self, path: Path) -> Meaning:
+        return self._fields.setdefault(path[0], Meaning())._at(path[1:]) if path else self
 
     def add(self, values: Sequence[Any], own: pa.DataType) -> None:
         """`values`: as a writer of the type `own` decodes them."""

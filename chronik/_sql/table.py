@@ -27,6 +27,7 @@ from chronik._sql.records import BatchError, Records
 from chronik._sql.report import Misfits, Report
 from chronik._sql.sampling import sample
 from chronik._sql.source import Source, Topic
+from chronik._sql.types import without_uuids
 from chronik._sql.window import Window
 from chronik._sql.writers import Writers
 
@@ -43,7 +44,7 @@ Watch = Callable[[Sequence[str]], Callable[[pa.RecordBatch], None]]
 class Table:
     """The constructor fixes the ends of the partitions and the columns, so every scan sees the same records. Everything raises SqlError."""
 
-    def __init__(self, link: Link, report: Report, name: str, window: Window, fixed: pa.Schema | None = None) -> None:
+    def __init__(self, link: Link, report: Report, name: str, window: Window, fixed: pa.Schema | None = None, has_uuids: bool = True) -> None:
         self.name = name
         self._link = link
         self._report = report
@@ -70,7 +71,7 @@ class Table:
             window.sample is None or sum(one.last_stable_offset - one.log_start_offset for one in self._topic.ranges) <= window.sample
         )
         value = values.form()
-        forms = keys.form(), replace(value, type=hinted(value.type, hints))
+        forms = keys.form(), replace(value, type=hinted(value.type if has_uuids else without_uuids(value.type), hints))
         self.hinted_paths = hints.keys() & set(paths_of(value.type)) if hints else set()
         self.is_undecided = not values.has_values and not value.is_decoded
         """No record has said yet which columns the topic has."""

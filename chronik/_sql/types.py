@@ -97,6 +97,14 @@ def with_innermost(kind: pa.DataType, inner: pa.DataType) -> pa.DataType:
     return pa.list_(with_innermost(kind.value_type, inner)) if types.is_list(kind) else inner
 
 
+def without_uuids(kind: pa.DataType) -> pa.DataType:
+    """`kind` with text in their place. polars would show them as bytes, and pandas refuses lists of them."""
+    inner = innermost(kind)
+    if types.is_struct(inner):
+        return with_innermost(kind, pa.struct({field.name: without_uuids(field.type) for field in inner}))
+    return with_innermost(kind, pa.string()) if inner == UUID else kind
+
+
 def for_sql(kind: pa.DataType) -> pa.DataType:
     """`kind` with the names that its fields have in SQL."""
     if types.is_struct(kind):

@@ -10,7 +10,7 @@ from itertools import islice
 from types import NoneType
 from uuid import UUID
 
-from chronik._formats.text_types import ANY_NAME, Meanings
+from chronik._formats.text_types import ANY_NAME, Path, write_types
 from chronik._topics.declared import Declared
 
 FIELDS_MAX = 100
@@ -19,17 +19,10 @@ _PLACES_MAX = 5000
 """Models that refer to each other have ever more paths."""
 _MEANINGS = {Decimal: "decimal", datetime: "timestamp", date: "date", time: "time", UUID: "uuid"}
 
-Path = tuple[str, ...]
 
-
-def meanings_of(root: Declared) -> Meanings:
-    found: Meanings = {}
-    for path, meaning in islice(_typed_fields(root), FIELDS_MAX):
-        place = found
-        for name in path[:-1]:
-            place = place.setdefault(name, {})
-        place[path[-1]] = meaning
-    return found
+def types_header(root: Declared) -> bytes:
+    """The content of the header; empty if the type has no such fields."""
+    return write_types(islice(_typed_fields(root), FIELDS_MAX))
 
 
 def _typed_fields(root: Declared) -> Iterator[tuple[Path, str]]:

@@ -14,7 +14,7 @@ from chronik._kafka.records.reader import Record
 from chronik._topics.codecs import VALUE_ERRORS, Codec, JsonCodec, Verbatim, json_codec, name_of
 from chronik._topics.declared import Declared
 from chronik._topics.errors import InvalidValueError, TopicError
-from chronik._topics.meanings import meanings_of
+from chronik._topics.meanings import types_header
 from chronik._topics.schemas import Schemas
 
 _UNKNOWN_TO_MSGSPEC = ("Invalid value ", "Invalid enum value ")
@@ -60,8 +60,8 @@ class Values:
     @cached_property
     def type_headers(self) -> tuple[tuple[str, bytes], ...]:
         """What each record says about its fields. Most types need no header."""
-        meanings = {} if self._is_verbatim else meanings_of(self._declared)
-        return ((TYPES_HEADER, json.dumps(meanings, separators=(",", ":")).encode()),) if meanings else ()
+        content = b"" if self._is_verbatim else types_header(self._declared)
+        return ((TYPES_HEADER, content),) if content else ()
 
     def check_type(self) -> None:
         """Raise TopicError if the type cannot be stored."""

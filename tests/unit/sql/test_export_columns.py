@@ -14,7 +14,7 @@ from tests.delta_reader import live_files
 from tests.unit.sql.scene import Scene
 
 DAY_MS = 86_400_000
-TYPES = [("chronik.types", b'{"amount":"decimal","at":"timestamp","day":"date","clock":"time","id":"uuid"}')]
+TYPES = [("chronik.types", b"amount=decimal,at=timestamp,day=date,clock=time,id=uuid")]
 
 
 @pytest.mark.parametrize(

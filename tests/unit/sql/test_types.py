@@ -1,6 +1,5 @@
 """Types that a schema, the header of `chronik.Topic` or a hint gives to the texts of a topic."""
 
-import json
 import random
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
@@ -14,6 +13,7 @@ import pydantic
 import pytest
 
 import chronik
+from chronik._formats.text_types import read_types, write_types
 from chronik._sql import api
 from chronik._sql.arrays import convert
 from chronik._sql.errors import SqlError
@@ -100,16 +100,27 @@ def test_a_type_without_such_fields_adds_no_header_and_a_large_one_a_bounded_one
         kind = msgspec.defstruct("Wide", [("at", date), *((f"f{number}", kind) for number in range(9))])
     ((_, content),) = Values("t", kind, has_schema=False).type_headers
     assert content.count(b"date") == 100
-    assert json.loads(content)["f8"]["at"] == "date"
+    assert content.startswith(b"at=date,f0.at=date,f1.at=date,")
+
+
+@pytest.mark.parametrize("seed", range(examples(20)))
+def test_the_header_keeps_any_name(seed):
+    chance = random.Random(seed)
+
+    def name():
+        return "".join(chance.choices([*'.,=% *aü"\0', "%2E", "%25"], k=chance.randrange(5)))
+
+    fields = [(tuple(name() for _ in range(chance.randint(1, 3))), chance.choice(("date", "uuid"))) for _ in range(chance.randint(1, 20))]
+    assert list(read_types(write_types(fields))) == fields
 
 
 @pytest.mark.parametrize("values", [("2026-03-01T09:30:00Z", "2026-03-01T09:30:00"), ("2026-03-01T09:30:00.123456789Z",), ("soon",)])
 def test_a_declaration_that_the_values_refute_leaves_the_text(source, values):
-    source.produce("t", *({"at": one} for one in values), headers=[("chronik.types", b'{"at": "timestamp"}')])
+    source.produce("t", *({"at": one} for one in values), headers=[("chronik.types", b"at=timestamp")])
     assert source.rows('select "at" from t') == [(one,) for one in values]
 
 
-@pytest.mark.parametrize("content", [None, b"", b"\xff", b"[]", b'"date"', b'{"n": 5}', b'{"n": {"x": "date"}}', b'{"n": "date"}', b"[" * 5000])
+@pytest.mark.parametrize("content", [None, b"", b"\xff", b"date", b"=date", b"n=money", b"n.x=date", b"n=date", b"n." * 5000 + b"=date"])
 def test_a_header_of_another_kind_is_ignored(source, content):
     source.produce("t", {"n": 1}, headers=[("chronik.types", content)])
     assert source.rows("select n from t") == [(1,)]
@@ -157,7 +168,7 @@ def test_columns_that_were_fixed_for_the_numbers_of_debezium_keep_them(source, r
 
 
 def test_hints_overrule_all_else_and_report_what_does_not_fit(source):
-    source.produce("t", {"amount": "2.40", "in": [{"due": "2026-03-01"}], "id": str(ID)}, headers=[("chronik.types", b'{"id": "uuid"}')])
+    source.produce("t", {"amount": "2.40", "in": [{"due": "2026-03-01"}], "id": str(ID)}, headers=[("chronik.types", b"id=uuid")])
     source.produce("t", {"amount": "007"})
     types = {"amount": "Decimal(9, 2)", "in.due": "date", "id": "text", "Amount": "date"}
     assert source.rows('select amount, "in"[1].due, id from t', types=types) == [(Decimal("2.40"), date(2026, 3, 1), str(ID)), (None, None, None)]
@@ -177,12 +188,12 @@ def test_the_loop_of_the_guide_may_begin_on_an_empty_topic(source, read):
     rows = []
     for values in ([], [None], [{"id": str(ID)}], [{"id": str(ID)}]):
         if values:
-            source.produce("t", *values, headers=[("chronik.types", b'{"id": "uuid"}')])
+            source.produce("t", *values, headers=[("chronik.types", b"id=uuid")])
         reader = read("t", after=position, schema=schema)
         rows += reader.read_all().to_pylist()
         position = reader.position
         schema = pa.ipc.read_schema(reader.schema.serialize())
-    assert [row.get("id") for row in rows] == [None, ID, ID]
+    assert [row.get("id") for row in rows] == [None, str(ID), str(ID)]
 
 
 @pytest.mark.parametrize("seed", range(examples(50)))
