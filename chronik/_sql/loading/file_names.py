@@ -9,6 +9,8 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+from chronik._sql.errors import SqlError
+from chronik._sql.loading.csv_options import CsvOptions
 from chronik._sql.loading.files import Selection
 from chronik._sql.loading.paths import Format, matches_of, maybe_format
 from chronik._sql.names import Name, table_names, tokens
@@ -17,6 +19,8 @@ _FORMATS: dict[bytes, Format] = {b"read_parquet": "Parquet", b"parquet_scan": "P
 _FORMATS |= {b"read_csv": "CSV", b"read_csv_auto": "CSV"}
 _FORMATS |= {b"read_json": "JSON", b"read_json_auto": "JSON", b"read_ndjson": "JSON", b"read_ndjson_auto": "JSON"}
 _OPTION = re.compile(r"\s*(\w+)\s*(?::=|=>|=)(.*)", re.DOTALL)
+_DOUBLE_QUOTED = re.compile(r'\s*"([^"]*[./][^"]*)"\s*')
+_SWITCHES = ("header", "all_varchar", "null_padding", "hive_partitioning", "hive_types_autocast")
 _COPY_INTO_TABLE = re.compile(rb"copy\s*[^\s(]", re.IGNORECASE)
 _IN_A_TEXT = re.compile(rb"\.(csv|tsv|json|jsonl|ndjson|parquet)(\.gz|\.zst)?'|\bread_", re.IGNORECASE)
 _CSV_NAMES = {"delim": "delimiter", "sep": "delimiter", "delimiter": "delimiter", "quote": "quote", "escape": "escape", "encoding": "encoding"}
@@ -90,15 +94,23 @@ def _bounds(words: list[tuple[int, bytes]]) -> list[int]:
 def _maybe_selection(found: Format, arguments: list[str], evaluate: Evaluate) -> Selection | None:
     named = [_OPTION.fullmatch(one) for one in arguments[1:] if one.strip()]
     try:
-        paths = evaluate(arguments[0])
+        in_quotes = _DOUBLE_QUOTED.fullmatch(arguments[0])
+        paths = in_quotes[1] if in_quotes else evaluate(arguments[0])
         options = {one[1].lower(): evaluate(one[2]) for one in named if one is not None}
     except LookupError:
         return None
     patterns = paths if isinstance(paths, list) else [paths]
-    are_local = bool(patterns) and all(isinstance(one, str) and "://" not in one and not one.startswith("/dev/") for one in patterns)
-    if None in named or not are_local:
+    has_plain_switches = all(isinstance(options.get(name, True), int) for name in _SWITCHES)
+    if None in named or not has_plain_switches or not patterns or not all(map(_is_local, patterns)):
         return None
     return _with_options(Selection(patterns, found, has_numbers_in_folders=True), options)
+
+
+def _is_local(pattern: object) -> bool:
+    """A pipe is not, because it can be read only once."""
+    if not isinstance(pattern, str) or "://" in pattern:
+        return False
+    return os.path.isfile(pattern) or os.path.isdir(pattern) or not os.path.exists(pattern)
 
 
 def _with_options(selection: Selection, options: Mapping[str, Any]) -> Selection | None:
@@ -124,8 +136,12 @@ def _with_options(selection: Selection, options: Mapping[str, Any]) -> Selection
     if rest.pop("null_padding", False):
         csv["short_rows"] = "null"
     has_header = rest.pop("header", None)
+    try:
+        skipped = CsvOptions.of(csv).skip or 0
+    except SqlError:  # such as a delimiter of two characters
+        return None
     if has_header:
-        csv["skip"] = csv.get("skip", 0) + ("names" in csv)
+        csv["skip"] = skipped + ("names" in csv)
     is_header_clear = has_header is not None if "names" in csv else has_header is None or bool(has_header)
     return replace(selection, csv=csv) if is_header_clear and not rest else None
 

@@ -17,7 +17,7 @@ from chronik._sql.loading.json_text import as_json, leaf_types
 from chronik._sql.loading.reading import Part, Reading, Rows, names_of
 from chronik._sql.types import DIGITS_MAX, JSON, NULL
 
-BATCH_ROWS = 16_384
+BATCH_ROWS = 65_536
 _UNITS = ("s", "ms", "us", "ns")
 _INTERVAL = pa.month_day_nano_interval()
 _BY_DUCKDB = "convert it in a query with --into, in which main.read_parquet(…) is DuckDB's own reader"

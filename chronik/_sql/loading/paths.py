@@ -6,6 +6,7 @@ import glob
 import os
 import re
 from collections.abc import Callable
+from itertools import filterfalse
 from pathlib import Path, PurePath
 from typing import Literal
 from urllib.parse import unquote
@@ -55,6 +56,8 @@ def paths_of(pattern: str, note: Callable[[str], None]) -> list[str]:
     paths = [path for path in found if os.path.basename(path) not in _WITHOUT_ROWS]
     if not paths:
         raise SqlError("not_found", f"there is no file {pattern}")
+    for path in filterfalse(os.path.isfile, paths):
+        raise SqlError("query", f"{path} is no ordinary file, but a load reads its files twice; copy it to one")
     table = next((one for one in PurePath(paths[-1]).parents if Path(one, "_delta_log").is_dir()), None)
     if table is not None and paths != [pattern] and maybe_format(paths[-1]) == "Parquet":
         text = f"{table} is a Delta table, whose files also hold deleted and replaced rows; pass write_topic deltalake's to_pyarrow_table()"

@@ -1,5 +1,6 @@
 """The one reader of a load's files: several that differ, Parquet's types, the dialects of CSV, and each form in which a query names them."""
 
+import os
 import random
 import re
 import shlex
@@ -99,6 +100,7 @@ def test_random_tables_keep_each_cell_and_few_are_refused(load, tmp_path, monkey
         "from 'sales'",
         "from 'sales/*'",
         "select id, total, coupon from read_parquet(['sales/1.parquet', 'sales/' || '2.parquet']) s order by s.id",
+        'from read_parquet("sales/*.parquet")',
         "select parquet_scan.* from parquet_scan('sales/**/*.parquet', union_by_name := true)",
         "set variable files = 'sales/?.parquet'; create view v as from READ_PARQUET(getvariable('files')); from v",
         "copy (from 'sales/*.parquet') to 'all.parquet'; from all.parquet",
@@ -135,12 +137,21 @@ def test_the_options_of_read_csv_act(load, options, wanted):
         "create table t (a int); copy t from 'a.csv'; from t",
         "create macro rows_of(path) as table from read_csv(path); from rows_of('a.csv')",
         "from query_table('a.csv')",
+        "from read_csv('a.csv', delim = '||', header = true)",
+        "from read_csv('a.csv', all_varchar = 'false')",
     ],
 )
 def test_a_file_that_only_duckdb_reads_is_named(load, query):
     Path("a.csv").write_text("a\n1\n")
     assert load.query(query) == [{"a": 1}]
     assert load.said.startswith("DuckDB reads ")
+
+
+@pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="needs a named pipe")
+def test_a_pipe_is_refused_and_not_waited_for(load):
+    os.mkfifo("a.csv")
+    with pytest.raises(SqlError, match="is no ordinary file"):
+        load("*.csv")
 
 
 def test_a_relation_of_a_file_is_named(load):
