@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 FORMATS = ("text", "csv", "json")
 _FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, csv, or json with one object a line.")]
 TYPE_HELP = "The type of a field, such as amount=decimal(18,2) or created=timestamptz; may be repeated."
-_CSV_HELP = "With --into: what a CSV file does not say. The names are decimal, text, null, encoding, delimiter, skip, footer and names."
+_CSV_HELP = (
+    "With --into: what a CSV file does not say. "
+    "The names are decimal, text, missing, null, encoding, delimiter, quote, escape, short_rows, skip, footer and names."
+)
 _FLAGS = tuple(one.replace(annotation=_FormatFlag) if one.name == "output_format" else one for one in RECORDS)
 
 
