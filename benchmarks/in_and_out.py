@@ -223,7 +223,7 @@ def main() -> int:
     parser.add_argument("--load", type=int, default=300_000, help="rows of a load. 0 leaves this out")
     parser.add_argument("--export", type=int, default=300_000, help="records of the smaller export. 0 leaves this out")
     parser.add_argument("--rounds", type=int, default=1000, help=f"of an export that follows, with {ROUND_RECORDS} records each. 0 leaves this out")
-    parser.add_argument("--upsert", type=int, default=500_000, help="keys of the smaller table with one row for each. 0 leaves this out")
+    parser.add_argument("--upsert", type=int, default=200_000, help="keys of the smaller table with one row for each. 0 leaves this out")
     parser.add_argument("--turns", type=int, default=2, help="the cheapest counts")
     parser.add_argument("--here", nargs=4, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
