@@ -59,7 +59,7 @@ class Operator:
         self.offsets: dict[Sent, int] = {}
         self.positions = [0] * PARTITIONS
         self.handled: set[Sent] = set()
-        self.disk_mib = dict.fromkeys(cluster.nodes, DISK_MIB)
+        self.disk_mib = DISK_MIB
         self.check()
         self.back_up()
 
@@ -152,7 +152,7 @@ class Operator:
             self.restart([node])
         self.check()
         if self.random.random() < 0.5:
-            self.enlarge([node])
+            self.enlarge()
             wait_until("room", lambda: not is_full(node))
         (node.directory / "data" / "of-another-program").unlink()
         self.wait_healthy()
@@ -160,14 +160,14 @@ class Operator:
     def fill_all_disks(self) -> None:
         make_topic(self.cluster, "orders")
         send_until_full(self.cluster, self.nodes)
-        task_id = self.begin(KEEP) if self.random.random() < 0.5 else None
-        self.restart(self.random.sample(self.nodes, self.random.choice([0, 1, 3])))
+        task_id = self.begin(KEEP) if self.random.random() < 0.6 else None
+        self.restart(self.random.sample(self.nodes, self.random.choice([1, 3])))
         remedy = self.random.choice([*REMEDIES, "larger disks"])
         print(f"  restore: {task_id}, remedy: {remedy}")
         if remedy in REMEDIES:
             self.ctl(REMEDIES[remedy])
         else:
-            self.enlarge(self.nodes)
+            self.enlarge()
         wait_until("room", lambda: not any(map(is_full, self.nodes)))
         if remedy != "topic":
             self.ctl(REMEDIES["topic"])
@@ -223,10 +223,11 @@ class Operator:
         for node in nodes:
             wait_until(f"node {node.node} to serve", lambda node=node: node.get("/health/ready?exclude=disk_full")[0] == 200)
 
-    def enlarge(self, nodes: list[NodeProcess]) -> None:
-        for node in nodes:
-            self.disk_mib[node.node] += 200
-            subprocess.run(["mount", "-o", f"remount,size={self.disk_mib[node.node]}m", node.directory / "data"], check=True)
+    def enlarge(self) -> None:
+        """All alike, because replication cannot fill a disk that is larger than the others."""
+        self.disk_mib += 200
+        for node in self.nodes:
+            subprocess.run(["mount", "-o", f"remount,size={self.disk_mib}m", node.directory / "data"], check=True)
 
     def wait_healthy(self) -> None:
         for node in self.nodes:

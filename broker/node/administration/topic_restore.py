@@ -113,7 +113,7 @@ class RestoreRequests:
         what = f"restore {topic}{'' if name == topic else f' as {name}'} from the backup of {moment(manifest.time_ms)}"
         remarks = [
             *accept_gaps([*_older_partitions(saved, manifest.time_ms), *gaps], allow_stale),
-            *_replacing_remarks(present, keep_as),
+            *_replacing_remarks(present, keep_as, keep_later),
             *keeping_remarks,
             *(_repetition_remarks(self._base.image(), what, keep_as) if present is not None and keeping is None else ()),
             *self._exposure_remarks(topic, name if present is None else keep_as, keeps_acls=present is not None),
@@ -253,10 +253,12 @@ def _older_partitions(saved: SavedTopic, time_ms: int) -> list[str]:
     return [f"the backup of {moment(time_ms)} lacks the newest records of {names}, for which no leader had answered"]
 
 
-def _replacing_remarks(present: TopicImage | None, keep_as: str) -> list[str]:
+def _replacing_remarks(present: TopicImage | None, keep_as: str, keep_later: bool) -> list[str]:
     if present is None:
         return []
     remarks = [f"the replaced topic is kept as {keep_as}"]
+    if not keep_later:
+        remarks.append("only --keep-later brings its later records along, in order and with whole transactions")
     if present.name == SCHEMAS_TOPIC:
         remarks.append("the ids of schemas that were registered since are given out again, which --subject avoids")
     return remarks
