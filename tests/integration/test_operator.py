@@ -56,6 +56,7 @@ class Operator:
         self.nodes = list(cluster.nodes.values())
         self.load = load
         self.random = Random(seed)
+        self.reading = Random(f"reading {seed}")  # its use depends on timing, which must not change the steps
         self.offsets: dict[Sent, int] = {}
         self.positions = [0] * PARTITIONS
         self.handled: set[Sent] = set()
@@ -275,8 +276,9 @@ class Operator:
             if unit.unsure and not unit.present & records:
                 unit.present = set()
             unit.unsure = False
-        assert not self.present - records, "records are lost, or a transaction is torn"
-        assert not records - self.present, "records are there that were aborted, skipped or deleted"
+        lost, extra = self.present - records, records - self.present
+        assert not lost, "records are lost, or a transaction is torn"
+        assert not extra, "records are there that were aborted, skipped or deleted"
         newest: dict[str, int] = {}
         for record, offset in found:
             assert record.number > newest.get(record.key, 0), f"{record} at offset {offset} is repeated, or behind a newer one"
@@ -288,7 +290,7 @@ class Operator:
         assert [max(one.offset, 0) for one in stored] == self.positions
         for number, position in enumerate(self.positions):
             ahead = [offset for record, offset in found if record.partition == number and offset >= position]
-            self.positions[number] = self.random.choice(ahead or [position])
+            self.positions[number] = self.reading.choice(ahead or [position])
         consumer.commit(offsets=[TopicPartition(TOPIC, *one) for one in enumerate(self.positions)], asynchronous=False)
 
     def check_queue(self) -> None:

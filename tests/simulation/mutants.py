@@ -25,7 +25,7 @@ from tests.simulation.queues.limit_mutants import LIMIT_MUTANTS
 from tests.simulation.queues.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS
 from tests.simulation.queues.thinning_mutants import THINNING_MUTANTS, TIERED_JOB_MUTANTS
 from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
-from tests.simulation.remote.restore_mutants import REPLACEMENT_MUTANTS, RESTORE_MUTANTS
+from tests.simulation.remote.restore_mutants import LATER_MUTANTS, REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
 from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.workloads import run_seed
@@ -50,6 +50,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "history": HISTORY_MUTANTS,
     "restores": RESTORE_MUTANTS,
     "replacements": REPLACEMENT_MUTANTS,
+    "later": LATER_MUTANTS,
 }
 """By the workload that finds them, then by name. A name begins with its feature and a colon."""
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
 from broker.backup.archive import moment
 from broker.backup.restore.topic.choosing import Found, SavedTopic
@@ -19,6 +21,10 @@ from broker.partition.config import TopicConfig
 from chronik._kafka.errors import KafkaError
 
 Json = Mapping[str, Any]
+_T = TypeVar("_T")
+
+PATIENCE_S = 10.0
+RETRY_S = 0.2
 
 
 class Keeping(NamedTuple):
@@ -57,11 +63,9 @@ async def plan(found: Found, saved: SavedTopic, image: MetadataImage, span: rang
     if span and found.manifest.time_ms > span.start:
         reason = f"the backup of {moment(found.manifest.time_ms)} is from after --skip-from, and a restore keeps all of its records"
         raise Refused("invalid_request", reason, "leave out --at, or give it an earlier time")
+    ends = await _patiently(present, partial(replaced.ends, present.topic_id))
     try:
-        ends = await replaced.ends(present.topic_id)
         seams = seams_of(saved, present, ends, was_compacted)
-    except KafkaError as error:
-        raise _unavailable(present, error) from error
     except CannotKeep as error:
         raise Refused("invalid_request", str(error), error.hint) from error
     return Keeping(present, Later(present.topic_id, seams, span.start, span.stop), ends)
@@ -95,10 +99,7 @@ def remarks_on(keeping: Keeping, saved: SavedTopic, config: TopicConfig, backup_
 async def preview_keeping(changes: Json, keeping: Keeping, saved: Sequence[SavedGroup], replaced: Replaced) -> Json:
     """Adds to `replacing.preview`. The `queues` of `saved` must be filled. Raises Refused."""
     topic = keeping.present
-    try:
-        present = (await replaced.positions(topic, topic.topic_id, final=False)).groups
-    except KafkaError as error:
-        raise _unavailable(topic, error) from error
+    present = (await _patiently(topic, partial(replaced.positions, topic, topic.topic_id, final=False))).groups
     joints = [Joint(seam, expected_shift(seam)) for seam in keeping.later.seams]
     partitions = [{**row, "kept": [kept.start, kept.stop]} for row, kept in zip(changes["partitions"], keeping.kept, strict=True)]
     now, then = _starts(present), _starts(saved)
@@ -117,5 +118,15 @@ def _starts(groups: Sequence[SavedGroup]) -> dict[tuple[str, int], int]:
     return offsets | {(one.name, number): progress.start_offset for one in groups for (_, number), progress in one.queues.items()}
 
 
-def _unavailable(topic: TopicImage, error: KafkaError) -> Refused:
-    return Refused("unavailable", f"{topic.name} cannot be read now: {error.message}", "if a partition is lost, leave out --keep-later")
+async def _patiently(topic: TopicImage, ask: Callable[[], Awaitable[_T]]) -> _T:
+    """Outlasts a change of leaders. Raises Refused."""
+    loop = asyncio.get_running_loop()
+    end_s = loop.time() + PATIENCE_S
+    while True:
+        try:
+            return await ask()
+        except KafkaError as error:
+            if loop.time() >= end_s:
+                reason = f"a leader of {topic.name} or a coordinator of its groups does not answer ({error.code.name})"
+                raise Refused("unavailable", reason, "see kraft-ctl health; if a partition is lost, leave out --keep-later") from error
+        await asyncio.sleep(RETRY_S)

@@ -11,7 +11,7 @@ from tests.simulation.remote.topic_restores import TopicRestores
 from tests.simulation.scheduler import SECOND_US
 
 STEPS = 6
-RESTS_US = (50_000, SECOND_US, 4 * SECOND_US)
+RESTS_US = (50_000, 3 * SECOND_US, 6 * SECOND_US)
 ANSWER_MS = 3_000
 """A job waits this long for the confirmation of a commit."""
 
@@ -39,6 +39,9 @@ class LaterRecords(TopicRestores):
         self._check()
 
     def _delay_us(self, method, _node):
+        """Markers are late, and so is the call between a partition's last read and its promotion."""
+        if method == "later.writers":
+            return 2 * SECOND_US
         return self.random.choice((0, 0, 0, SECOND_US // 3, 2 * SECOND_US)) if method == METHOD_MARKERS else 0
 
     def _watch(self):

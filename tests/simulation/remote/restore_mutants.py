@@ -1,8 +1,12 @@
 """Mutants of the restore of one topic. CI leaves out those without a finding, which need a long run."""
 
+from msgspec.structs import replace
+
 from broker.backup.restore.topic import reading, returning
 from broker.backup.restore.topic.choosing import SavedTopic
+from broker.coordinator.transactions.markers import MarkerJob
 from broker.node.parts import backups
+from broker.partition.partition import Partition
 from tests.simulation.mutation import Mutant
 
 
@@ -18,6 +22,14 @@ async def _no_positions(_self, _topic):
     return []
 
 
+def _undated(job, group, leader_epoch, item=MarkerJob.item):
+    return replace(item(job, group, leader_epoch), decided_ms=-1)
+
+
+def _never_held(partition, marker, done):
+    partition._appender.append_marker(marker, done)
+
+
 RESTORE_MUTANTS = {
     "restores: tiered records are left out": _mutant("short", "WrongRecords", (reading.ChainReader, "head", _head_without_tiers)),
     "restores: decided commits are aborted": _mutant("obstacles", "", (SavedTopic, "committed_in", lambda *_: ())),
@@ -27,4 +39,8 @@ RESTORE_MUTANTS = {
 }
 REPLACEMENT_MUTANTS = {
     "replacements: positions do not return": _mutant("steps", "WrongPositions", (returning.ReturningPositions, "run", _no_positions)),
+}
+LATER_MUTANTS = {
+    "later: each partition dates its markers": _mutant("steps", "", (MarkerJob, "item", _undated)),
+    "later: markers are confirmed after the last read": _mutant("steps", "", (Partition, "append_marker", _never_held)),
 }
