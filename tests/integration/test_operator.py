@@ -63,6 +63,7 @@ class Operator:
         self.disk_mib = DISK_MIB
         self.check()
         self.back_up()
+        self.check()
 
     def ctl(self, line: str) -> str:
         return ctl(self.cluster, f"{line} --timeout {WAIT_S}")
@@ -85,8 +86,8 @@ class Operator:
         """Some that the backup has, so that they can return."""
         number = self.random.randrange(PARTITIONS)
         offsets = {record: self.offsets[record] for record in self.present & self.offsets.keys() if record.partition == number}
-        end = min(offset for record, offset in offsets.items() if record not in self.backup.sure)
-        end = min(end, max(offset for record, offset in offsets.items() if record in self.backup.sure) + 1)
+        saved_end = max((offset + 1 for record, offset in offsets.items() if record in self.backup.sure), default=0)
+        end = min([saved_end, *(offset for record, offset in offsets.items() if record not in self.backup.sure)])
         with Client(parse_servers(self.cluster.bootstrap), WAIT_S) as client:
             partitions.delete_records(client, TOPIC, {number: end})
         for unit in self.load.units:

@@ -41,6 +41,6 @@ REPLACEMENT_MUTANTS = {
     "replacements: positions do not return": _mutant("steps", "WrongPositions", (returning.ReturningPositions, "run", _no_positions)),
 }
 LATER_MUTANTS = {
-    "later: each partition dates its markers": _mutant("steps", "", (MarkerJob, "item", _undated)),
+    "later: each partition dates its markers": Mutant(lambda: [(MarkerJob, "item", _undated)], "Torn|AbortedRecord|LostRecord", 1),
     "later: markers are confirmed after the last read": _mutant("steps", "", (Partition, "append_marker", _never_held)),
 }
