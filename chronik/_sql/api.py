@@ -204,7 +204,7 @@ def write_topic(
         with Load(source, topic, patience_s) as load:
             with Files(csv or {}, warn, key=keys) as files:
                 try:
-                    rows = input_of(data, files, keys, may_copy=load.subject is None)
+                    rows = input_of(data, files, keys, may_copy=load.takes_json)
                     files.check_options_were_used()
                     load.encode(rows, keys, warn, lambda *_: None)
                 except (duckdb.Error, pa.ArrowException, OSError) as error:

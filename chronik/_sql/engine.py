@@ -120,14 +120,17 @@ class Engine:
         return self.connection.sql(self.prepare(statements[-1]), params=params)
 
     def maybe_copy(self, statement: str, params: object = None) -> duckdb.DuckDBPyRelation | None:
-        """If it selects whole records of a topic of JSON without a schema: its rows, with the bytes of each value in a further column `_value`."""
+        """If it selects whole records of a topic of JSON: its rows, with the bytes of each value in a further column `_value`.
+
+        None also if the user has given fields other types.
+        """
         data = statement.encode()
         name = next(iter(table_names(data)), None)
         topic = self._topic_of(name.text) if name is not None and selects_whole_rows(data, name.start, name.end) else None
-        if topic is None:
+        if topic is None or self.window.types:
             return None
         prepared = self.prepare(statement)
-        if topic in self._failures or {"_value", "_schema_id"} & set(self.table(topic).schema.names):
+        if topic in self._failures or not self.table(topic).is_json or "_value" in self.table(topic).schema.names:
             return None
         table = self.table(topic).with_value_bytes()
         self.connection.register("copied records", Dataset(table, Pitfalls(table, self._mentions, self._report.note, is_latest=False).watch))

@@ -67,6 +67,11 @@ class Inference:
         return self._count > 0
 
     @property
+    def is_json(self) -> bool:
+        """With or without a schema."""
+        return all(isinstance(writer, JsonSchema) for writer in self._seen)
+
+    @property
     def is_mostly_decoded(self) -> bool:
         return 2 * self._decoded > self._count
 

@@ -26,7 +26,7 @@ def run_into(engine: Engine, source: KafkaSource, patience_s: float, query: str,
     try:
         with Load(source, topic, patience_s) as load:
             with progress_bar("reading", "rows") as show, Files(csv, _note, lambda rows: show(rows, 0), key) as files, engine.running():
-                rows = Query(engine, files).rows(query, key, may_copy=load.subject is None)
+                rows = Query(engine, files).rows(query, key, may_copy=load.takes_json)
                 load.encode(rows, key, _note, show)
             for warning in engine.warnings():
                 _note(warning)

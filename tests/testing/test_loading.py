@@ -149,6 +149,25 @@ def test_a_csv_file_has_the_prices_of_a_topic_with_a_schema(node):
     assert sorted(seen, key=lambda one: one.price)[1:] == [Sale("4711", Decimal("2.40")), Sale("12", Decimal(10), Decimal("0.5"))]
 
 
+@dataclass
+class Payment:
+    amount: Decimal
+    at: datetime
+
+
+def test_a_copy_keeps_the_digits_and_zones_of_a_json_schema(node):
+    payment = Payment(Decimal("2.40"), datetime.fromisoformat("2026-03-01T09:00:00+02:00"))
+    for name in ("paid", "checked"):
+        chronik.Topic(name, Payment, schema=True).send(payment)
+    node.produce("paid", None, key="gone")
+    for target in ("checked", "bare"):
+        assert chronik.write_topic(target, chronik.sql("from paid", **addresses(node)), **addresses(node)) == 2
+    text = b'{"amount":"2.40","at":"2026-03-01T09:00:00+02:00"}'
+    first, *copies = (one.value for one in node.records("checked"))
+    assert (first[5:], copies) == (text, [first, None])
+    assert [one.value for one in node.records("bare")] == [text, None]
+
+
 def test_a_csv_file_gets_the_schema_of_the_subject(node):
     node.produce("orders", {"id": 0, "zip": "", "total": Decimal(0)}, schema=ORDER)
     Path("orders.csv").write_text("id;zip;total\r\n1234567890123456789;01067;1.234,50\r\n2;80331;7\r\n", "utf-8-sig")

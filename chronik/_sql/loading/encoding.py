@@ -12,13 +12,14 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from chronik._formats.errors import UnwritableError
+from chronik._formats.framing import ID_BYTES
 from chronik._sql.columns import HEADERS, content_of
 from chronik._sql.errors import SqlError
 from chronik._sql.fixing import is_bytes, is_text
 from chronik._sql.loading.json_text import decoded, json_texts, plain_texts
 from chronik._sql.loading.packing import BYTES, PARTS, encode_headers
 from chronik._sql.loading.subjects import Subject
-from chronik._sql.types import TIMESTAMP_MS
+from chronik._sql.types import JSON, TIMESTAMP_MS
 
 
 class Encoder:
@@ -34,6 +35,7 @@ class Encoder:
         names = schema.names
         self._key = list(key) or [name for name in names if name == "_key"]
         self._fields = ["_value"] if is_copy else [field.name for field in content_of(schema)]
+        self._changes_schema = is_copy and (value_subject is not None or "_schema_id" in names)
         self._key_subject = key_subject
         self._value_subject = value_subject
         for name in self._key:
@@ -68,6 +70,8 @@ class Encoder:
         if "_error" in names and rows["_error"].null_count < len(rows):
             advice = "add `where _error is null`, get wider columns with sample all, or leave _error out to write such rows as they are"
             raise UnwritableError(f"it lacks what did not fit ({rows['_error'].drop_null()[0]}); {advice}")
+        if self._changes_schema:
+            rows = rows.set_column(names.index("_value"), "_value", _json_of(rows["_value"]))
         nothing = pa.nulls(len(rows), BYTES)
         keys = _encoded(rows, self._key, len(self._key) == 1, None, self._key_subject) if self._key else nothing
         are_present = pc.invert(_cast(rows, "_tombstone", pa.bool_()).fill_null(False)) if "_tombstone" in names else None
@@ -94,6 +98,15 @@ def _encoded(rows: pa.RecordBatch, names: list[str], is_whole: bool, are_present
         return (plain_texts(array) if is_whole else json_texts(array)).cast(BYTES)
     except UnwritableError as error:
         raise (error.inside(names[0]) if is_whole else error) from None
+
+
+def _json_of(values: pa.Array) -> pa.Array:
+    """Copied values without the id of their schema. No JSON begins with a zero byte."""
+    bodies = pc.if_else(pc.starts_with(values, b"\0"), pc.binary_replace_slice(values, 0, ID_BYTES, b""), values)
+    try:
+        return pa.ExtensionArray.from_storage(JSON, bodies.cast(pa.string()))
+    except pa.ArrowInvalid:
+        raise UnwritableError("it is not JSON; add `where _error is null` to leave such records out", "_value") from None
 
 
 def _cast(rows: pa.RecordBatch, name: str, kind: pa.DataType) -> pa.Array:

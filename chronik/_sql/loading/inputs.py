@@ -21,7 +21,7 @@ from chronik._sql.types import JSON
 
 BATCH_ROWS = 16_384
 _CHANGED_FOR_ARROW = ("variant", "time with time zone", "uhugeint", "bit")
-_COPIED = ("_key", "_value", "_timestamp", "_headers")
+_COPIED = ("_key", "_value", "_timestamp", "_headers", "_schema_id")
 
 
 class Input(NamedTuple):
@@ -39,7 +39,7 @@ class Input(NamedTuple):
 
 
 def input_of(data: Any, files: Files, key: Sequence[str], may_copy: bool) -> Input:
-    """`may_copy`: the topic has no schema. Raises SqlError and TypeError. Reading raises the errors of the library that has the data."""
+    """`may_copy`: the topic takes JSON. Raises SqlError and TypeError. Reading raises the errors of the library that has the data."""
     paths = data if isinstance(data, list | tuple) else [data]
     if paths and all(isinstance(one, str | os.PathLike) for one in paths):
         schema, batches = files.read(Selection(list(map(os.fspath, paths))))

@@ -57,6 +57,10 @@ class Load:
         self.subject = find_subject(source.registry, f"{topic}-value")
         self._spool = self._stack.enter_context(SpooledTemporaryFile(MEMORY_BYTES))  # noqa: SIM115
 
+    @property
+    def takes_json(self) -> bool:
+        return self.subject is None or self.subject.is_json
+
     def __enter__(self) -> Self:
         return self
 

@@ -31,7 +31,7 @@ class Query:
         """By its name in SQL, the name of each column of a file that has another there."""
 
     def rows(self, text: str, key: Sequence[str], may_copy: bool) -> Input:
-        """Those of the last statement. `may_copy`: values can be stored as the bytes that they are, because the topic has no schema."""
+        """Those of the last statement. `may_copy`: the topic takes JSON, so such values need not be encoded again."""
         *earlier, last = split_statements(text) or [""]
         for statement in earlier:
             self._engine.sql(self._with_views(statement)[0])

@@ -37,7 +37,7 @@ class Subject:
         schema = schemas.schema_in(latest)
         self.described = f"version {latest['version']} of subject {name}"
         self._prefix = prefix_of(int(latest["id"]))
-        self._is_json = schema.kind == "JSON"
+        self.is_json = schema.kind == "JSON"
         try:
             texts = referenced_texts(schema, schemas.version)
         except ValueError as error:
@@ -49,7 +49,7 @@ class Subject:
 
     def encode(self, array: pa.Array) -> pa.Array:
         """Nulls stay. Raises UnwritableError."""
-        rows = list(map(exact_json, json_texts(array).to_pylist())) if self._is_json else values_of(array)
+        rows = list(map(exact_json, json_texts(array).to_pylist())) if self.is_json else values_of(array)
         try:
             return pa.array([None if row is None else self._prefix + self._write(row) for row in rows], BYTES)
         except UnwritableError as error:
