@@ -147,6 +147,20 @@ def test_a_full_disk_is_unhealthy_everywhere_and_says_how_much_is_needed(node):
     assert "chronik_node_ready 0.0" in MetricsText(view.families).render().decode()
 
 
+def test_a_worker_wants_no_new_clients_while_it_is_unhealthy(node, monkeypatch):
+    def wants_clients(is_full):
+        node.base.store.disk_full = is_full
+        node.health.run(50_000)
+        return node.health.wants_clients()
+
+    run(node)
+    monkeypatch.setattr("broker.io.tasks.OneAtATime.maybe_start", lambda *_, **__: False)  # the stand-in has no background tasks
+    monkeypatch.setattr("broker.node.health.neighbours.Neighbours.run", lambda *_: None)
+    assert [wants_clients(is_full) for is_full in (False, True, False)] == [True, False, True]
+    node.progress.stage = "stopping"
+    assert not node.health.wants_clients()
+
+
 def test_a_data_directory_that_is_gone_is_reported(node, tmp_path):
     view = run(node)
     tmp_path.rmdir()
