@@ -3,8 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from broker.backup.restore.topic import reading, running
+from broker.backup.restore.topic import reading
 from broker.backup.restore.topic.reading import ChainReader
+from broker.backup.restore.topic.task import running
 from tests.simulation.seeds import SEEDS
 from tests.simulation.workloads import run_seed
 

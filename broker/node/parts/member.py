@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from functools import partial
 
-from broker.backup.restore.topic.running import RestoreContext
-from broker.backup.restore.topic.service import RestorePeers, TopicRestores
+from broker.backup.restore.topic.task.running import RestoreContext
+from broker.backup.restore.topic.task.service import RestorePeers, TopicRestores
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
 from broker.coordinator.transactions.calls import NodeContext, TransactionCalls

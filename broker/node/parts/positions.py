@@ -65,7 +65,7 @@ class _QueueChange(msgspec.Struct, frozen=True):
 
 
 class GroupPositions:
-    """Implements `broker.backup.restore.topic.returning.Groups`. All methods raise KafkaError. `partitions`: the replicas of this node."""
+    """Implements `broker.backup.restore.topic.task.returning.Groups`. All methods raise KafkaError. `partitions`: the replicas of this node."""
 
     def __init__(
         self,

@@ -2,8 +2,9 @@
 
 from msgspec.structs import replace
 
-from broker.backup.restore.topic import reading, returning
+from broker.backup.restore.topic import reading
 from broker.backup.restore.topic.choosing import SavedTopic
+from broker.backup.restore.topic.task import returning
 from broker.coordinator.transactions.markers import MarkerJob
 from broker.node.parts import backups
 from broker.partition.partition import Partition

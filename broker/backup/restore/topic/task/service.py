@@ -15,8 +15,8 @@ from typing import NamedTuple
 import msgspec
 
 from broker.backup.archive import BackupError
-from broker.backup.restore.topic.returning import Groups, ReturningPositions
-from broker.backup.restore.topic.running import RETRY_MS, NodeRestore, Report, RestoreContext
+from broker.backup.restore.topic.task.returning import Groups, ReturningPositions
+from broker.backup.restore.topic.task.running import RETRY_MS, NodeRestore, Report, RestoreContext
 from broker.io.links import Links
 from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage
