@@ -47,17 +47,26 @@ def chronik(children: Children, folder: Path, nodes: int) -> Iterator[Settings]:
 
 
 @contextmanager
-def redis(children: Children, folder: Path, nodes: int) -> Iterator[Settings]:
-    """Always one node: Redis does not wait for its replicas."""
+def redis_server(children: Children, folder: Path, has_fsync: bool) -> Iterator[tuple[str, int]]:
+    """Gives its URL and process id. By default, Redis only saves a snapshot now and then."""
     folder.mkdir()
     (port,) = free_ports(1)
-    flags = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(folder), "--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+    flags = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(folder)]
+    if has_fsync:
+        flags += ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
     process = children.start([_program("redis-server"), *flags], output=subprocess.DEVNULL)
     try:
         wait_until("Redis", lambda: _listens(port), START_S)
-        yield {"broker_url": f"redis://127.0.0.1:{port}"}
+        yield f"redis://127.0.0.1:{port}", process.pid
     finally:
         children.stop(process)
+
+
+@contextmanager
+def redis(children: Children, folder: Path, nodes: int) -> Iterator[Settings]:
+    """Always one node: Redis does not wait for its replicas."""
+    with redis_server(children, folder, has_fsync=True) as (url, _):
+        yield {"broker_url": url}
 
 
 @contextmanager

@@ -1,0 +1,1 @@
+"""Chronik's handlers beside Dramatiq, arq and Procrastinate: `python -m benchmarks.peers`."""

@@ -1,0 +1,150 @@
+"""Chronik's handlers beside Dramatiq, arq and Procrastinate: `python -m benchmarks.peers`.
+
+It needs `redis-server`, PostgreSQL, and `pip install 'dramatiq[redis]' arq procrastinate hiredis`. Chronik has three nodes. Redis has one, once with
+its defaults and once with `appendfsync always`. PostgreSQL has one with its defaults, which include fsync. The queues take turns in each round:
+
+1. 50 callers in one process send empty jobs for some seconds, while no worker runs.
+2. One worker process starts, and handles that backlog, up to 100 jobs at once. Its rate counts from the first job to the last.
+3. One caller sends about 50 jobs a second to that worker. The time to the start is the median from the call to the job's first line.
+
+The peers are set up for speed: Dramatiq and arq poll every 2 ms, where their defaults go up to 1,000 and 500 ms, and none keeps or logs results.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+import psutil
+
+from benchmarks.measure import usage
+from benchmarks.peers import journal, sending
+from benchmarks.peers.queues import QUEUES, Queue, Store
+from benchmarks.processes import Children
+from benchmarks.systems.base import StartError, log_tail, wait_until
+
+CALLERS = 50
+PAUSE_S = 0.02
+PATIENCE_S = 600.0
+SETTLE_S = 1.0
+"""For the last acknowledgements of a backlog."""
+BACKLOG_TARGET = 5.0
+START_TARGET = 0.5
+
+Figures = dict[str, float]
+
+
+class Bench:
+    """One queue with its running store."""
+
+    def __init__(self, children: Children, queue: Queue, store: Store, folder: Path) -> None:
+        self._children = children
+        self._queue = queue
+        self._store = store
+        self._log = folder / "worker.log"
+        self._journal = journal.Journal(folder / "journal")
+        self._variables = {**queue.variables, sending.URL: store.url, journal.VARIABLE: str(folder / "journal"), "PYTHONDONTWRITEBYTECODE": ""}
+        self._next = 0
+
+    def measure(self, seconds: float) -> Figures:
+        before_s = usage(self._store.pids()).cpu_s
+        backlog, sent_s, caller_s = self._send(seconds, CALLERS, 0)
+        store_s = usage(self._store.pids()).cpu_s - before_s
+        figures = {"sends/s": len(backlog) / sent_s, "send: caller µs": 1e6 * caller_s / len(backlog), "send: store µs": 1e6 * store_s / len(backlog)}
+        with self._log.open("ab") as log:
+            worker = self._children.start([sys.executable, *self._queue.worker], output=log, environment=self._variables)
+        try:
+            figures |= self._handle(backlog, worker)
+            time.sleep(SETTLE_S)
+            single, _, _ = self._send(seconds, 1, PAUSE_S)
+            self._wait_for(single, len(single), worker)
+        finally:
+            self._children.stop(worker)
+        return figures | {"start ms": 1000 * median(self._journal.begun[number] - self._journal.sent[number] for number in single)}
+
+    def _send(self, seconds: float, callers: int, pause_s: float) -> tuple[range, float, float]:
+        """Returns the numbers of the jobs, and the caller's seconds and CPU seconds."""
+        command = [sys.executable, "-m", self._queue.module, *map(str, (self._next, seconds, callers, pause_s))]
+        caller = self._children.start(command, output=subprocess.PIPE, errors=None, environment=self._variables)
+        output, _ = caller.communicate(timeout=PATIENCE_S)
+        self._children.kill(caller)
+        if caller.returncode:
+            raise StartError(f"{self._queue.module} has failed; see --help for the packages that it needs")
+        jobs, sent_s, caller_s = json.loads(output)
+        numbers = range(self._next + 1, self._next + 1 + jobs)
+        self._next = numbers.stop
+        return numbers, sent_s, caller_s
+
+    def _handle(self, backlog: range, worker: subprocess.Popen[bytes]) -> Figures:
+        """CPU time counts from the first job on, so that the worker's start is left out."""
+        self._wait_for(backlog, 1, worker)
+        processes = [worker.pid, *(one.pid for one in psutil.Process(worker.pid).children(recursive=True))]
+        jobs = len(backlog) - self._journal.count_begun(backlog)
+        worker_s = usage(processes).cpu_s
+        store_s = usage(self._store.pids()).cpu_s
+        self._wait_for(backlog, len(backlog), worker)
+        worker_s = usage(processes).cpu_s - worker_s
+        store_s = usage(self._store.pids()).cpu_s - store_s
+        begun = self._journal.begun[backlog.start : backlog.stop]
+        return {"jobs/s": len(backlog) / (max(begun) - min(begun)), "job: worker µs": 1e6 * worker_s / jobs, "job: store µs": 1e6 * store_s / jobs}
+
+    def _wait_for(self, numbers: range, count: int, worker: subprocess.Popen[bytes]) -> None:
+        def has_enough() -> bool:
+            if worker.poll() is not None:
+                raise StartError(f"the worker has ended:\n{log_tail(self._log)}")
+            return self._journal.count_begun(numbers) >= count
+
+        wait_until("the jobs", has_enough, PATIENCE_S)
+
+
+def report(rounds: dict[str, list[Figures]]) -> None:
+    names = list(next(iter(rounds.values()))[0])
+    print("\n| |", " | ".join(names), "|\n|---|" + "---:|" * len(names))
+    for queue, results in rounds.items():
+        print(f"| {queue} |", " | ".join(f"{median(one[name] for one in results):,.1f}" for name in names), "|")
+    peers = [queue for queue in rounds if queue != "chronik"]
+    durable = [queue for queue in peers if QUEUES[queue].has_fsync]
+    if "chronik" not in rounds or not durable:
+        return
+    backlog = [own["jobs/s"] / max(rounds[peer][index]["jobs/s"] for peer in peers) for index, own in enumerate(rounds["chronik"])]
+    start = [own["start ms"] / min(rounds[peer][index]["start ms"] for peer in durable) for index, own in enumerate(rounds["chronik"])]
+    print(f"\njobs from a backlog ÷ the fastest peer: {_spread(backlog)}; target at least {BACKLOG_TARGET}")
+    print(f"time to the start ÷ the quickest peer with fsync: {_spread(start)}; target at most {START_TARGET}")
+
+
+def _spread(ratios: list[float]) -> str:
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--queues", nargs="+", choices=list(QUEUES), default=list(QUEUES))
+    parser.add_argument("--rounds", type=int, default=3, help="after a short one that warms up")
+    parser.add_argument("--seconds", type=float, default=3, help="for which jobs are sent")
+    options = parser.parse_args()
+    children = Children()
+    children.guard()
+    with TemporaryDirectory() as directory, ExitStack() as stack:
+        benches: dict[str, Bench] = {}
+        for name in options.queues:
+            folder = Path(directory, name)
+            folder.mkdir()
+            benches[name] = Bench(children, QUEUES[name], stack.enter_context(QUEUES[name].store(children, folder / "store")), folder)
+            benches[name].measure(1)
+        rounds: dict[str, list[Figures]] = {name: [] for name in benches}
+        for _ in range(options.rounds):
+            for name, bench in benches.items():
+                rounds[name].append(bench.measure(options.seconds))
+                print(name, ", ".join(f"{figure} {value:,.1f}" for figure, value in rounds[name][-1].items()), flush=True)
+        report(rounds)
+
+
+if __name__ == "__main__":
+    main()

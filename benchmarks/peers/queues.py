@@ -1,0 +1,82 @@
+"""The job queues that are compared: the store of each, and the command of its worker."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.peers.sending import CONCURRENCY
+from benchmarks.postgres import MISSING, Postgres, find_programs
+from benchmarks.processes import Children
+from benchmarks.systems.base import StartError
+from benchmarks.systems.chronik import Chronik
+from benchmarks.tasks.brokers import redis_server
+
+_PACKAGE = "benchmarks.peers"
+
+
+class Store(NamedTuple):
+    url: str
+    pids: Callable[[], Sequence[int]]
+
+
+class Queue(NamedTuple):
+    """`module`: has the job, and sends it. `worker`: the arguments of Python. `has_fsync`: a send returns only after an fsync."""
+
+    store: Callable[[Children, Path], AbstractContextManager[Store]]
+    module: str
+    worker: Sequence[str]
+    has_fsync: bool
+    variables: Mapping[str, str] = {}
+
+
+@contextmanager
+def _chronik(children: Children, folder: Path) -> Iterator[Store]:
+    system = Chronik(children)
+    try:
+        system.start(folder)
+        yield Store(f"chronik://{system.bootstrap.replace(',', ';')}", lambda: list(system.pids().values()))
+    finally:
+        system.stop()
+
+
+@contextmanager
+def _redis(children: Children, folder: Path, has_fsync: bool) -> Iterator[Store]:
+    with redis_server(children, folder, has_fsync) as (url, pid):
+        yield Store(url, lambda: [pid])
+
+
+@contextmanager
+def _postgres(_children: Children, _folder: Path) -> Iterator[Store]:
+    programs = find_programs()
+    if programs is None:
+        raise StartError(MISSING)
+    with Postgres(programs) as server:
+        yield Store(server.url(), lambda: [one.pid for one in server.processes()])
+
+
+def _dramatiq(has_fsync: bool) -> Queue:
+    """Its default of 8 threads with a large prefetch handles empty jobs faster than 100 threads or greenlets. An idle worker polls every 2 ms."""
+    module = f"{_PACKAGE}.with_dramatiq"
+    worker = [str(Path(sys.executable).with_name("dramatiq")), module, "--processes", "1"]
+    variables = {"dramatiq_worker_timeout": "2", "dramatiq_queue_prefetch": str(2 * CONCURRENCY)}
+    return Queue(partial(_redis, has_fsync=has_fsync), module, worker, has_fsync, variables)
+
+
+def _arq(has_fsync: bool) -> Queue:
+    module = f"{_PACKAGE}.with_arq"
+    return Queue(partial(_redis, has_fsync=has_fsync), module, ["-m", module], has_fsync)
+
+
+QUEUES = {
+    "chronik": Queue(_chronik, f"{_PACKAGE}.with_chronik", [str(Path(sys.executable).with_name("chronik")), "run", f"{_PACKAGE}.with_chronik"], True),
+    "dramatiq": _dramatiq(has_fsync=False),
+    "dramatiq-fsync": _dramatiq(has_fsync=True),
+    "arq": _arq(has_fsync=False),
+    "arq-fsync": _arq(has_fsync=True),
+    "procrastinate": Queue(_postgres, f"{_PACKAGE}.with_procrastinate", ["-m", f"{_PACKAGE}.with_procrastinate"], True),
+}
