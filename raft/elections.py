@@ -299,6 +299,7 @@ class Elections:
 
     def require_term(self, group: RaftGroup, term: int) -> None:
         """Lead the group only in `term` or a later one. A leader of an earlier term has itself elected again."""
+        group.term_required = max(group.term_required, term)
         group.core.term_min = max(group.core.term_min, term)
         if group.core.role == Role.LEADER and group.core.term < term:
             self._timers.arm(group.group_id, TimerKind.CHECK_QUORUM, self._context.clock.now_ms())
@@ -575,6 +576,10 @@ class Elections:
                 group.watch_quorum(confirmed_ms)
 
         self._backlog.add("quorum", peer.node, self.led(), watch)
+
+    def skip_to(self, group: RaftGroup, term: int) -> None:
+        """Campaign for `term` or a later one; 0 takes that back. What `require_term` demands stays. Raise it only before the driver starts."""
+        group.core.term_min = max(group.term_required, term)
 
     def led(self) -> list[GroupId]:
         """The groups that we lead."""

@@ -87,6 +87,7 @@ class RaftGroup:
         "reading",
         "reads_waiting",
         "serving",
+        "term_required",
         "throttled",
         "uncommitted",
         "votes_from_ms",
@@ -132,6 +133,7 @@ class RaftGroup:
         self.promised_until_ms = NEVER  # end of our promises to the leader that this replica has stopped following
         self.votes_from_ms = 0  # until then, a leader may have a lease that the former process of this node has confirmed
         self.reading = False  # entries to apply are being read from disk
+        self.term_required = 0  # see `Elections.require_term`
         self.conflict_term = 0  # the newest term whose leader was logged as outdated
         self.progress_moved = False
         self.reads_waiting: list[tuple[int, int, Callable[[int], None]]] = []  # ReadIndex: (asked at ms, index, done)

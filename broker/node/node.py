@@ -45,7 +45,7 @@ from broker.node.health.setting_warnings import SettingWarnings
 from broker.node.health.status import NodeView
 from broker.node.inspector import Inspector
 from broker.node.joining import Joining
-from broker.node.older_copy import TermJump, check_not_older, serve_remembered
+from broker.node.older_copy import Recovered, TermJump, check_not_older, serve_remembered
 from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
@@ -173,13 +173,13 @@ class Node:
         joining = Joining(base, progress, lost)
         joining.serve_peers()
         serve_remembered(base, self.health.neighbours)
-        flushed_number = base.store.flushed_number
-        seeds_remember = await check_not_older(base)
+        recovered = Recovered.of(base)
+        seeds_remember = await check_not_older(base, recovered)
         found = await joining.find()
         marks = MarkFile(base.files, base.directory)
         apply_marks(marks.load(), base.store.groups)
         member = Member(base, joining.create_meta(found), self.health.short_of_disk, lambda: self.health.unfit)
-        jump = None if seeds_remember else TermJump(base, member, flushed_number)
+        jump = None if seeds_remember else TermJump(base, member, recovered)
         self._take_part(joining, member)
         progress.stage = "catching_up"
         if jump is not None:

@@ -15,14 +15,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from broker.metadata.joining.identity import as_retired
+from broker.metadata.joining.identity import Identity, as_retired
 from broker.metadata.operations.controller import sleep
 from broker.node.health.neighbours import Neighbours
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from chronik._base.errors import DataDirectoryError
 from raft.core.replica_id import node_of
-from raft.group import RaftGroup
 
 METHOD_REMEMBERED = "node.remembered"
 CALL_TIMEOUT_MS = 500
@@ -31,10 +30,16 @@ ADDRESSES_WAIT_MS = 2_000
 POLL_MS = 20
 
 
-class _Skipping(NamedTuple):
-    group: RaftGroup
-    term_min_before: int
-    term_min: int
+class Recovered(NamedTuple):
+    """What the data directory had at the start: its last flush, and whether any of it was damaged."""
+
+    flushed_number: int
+    is_damaged: bool
+
+    @classmethod
+    def of(cls, base: NodeBase) -> Recovered:
+        store = base.store
+        return cls(store.flushed_number, bool(store.lost) or any(log.quarantined for log in store.groups.values()))
 
 
 class Remembered(msgspec.Struct, frozen=True):
@@ -64,22 +69,26 @@ def serve_remembered(base: NodeBase, neighbours: Neighbours) -> None:
     base.links.serve(METHOD_REMEMBERED, remembered, open_to_joiners=True)
 
 
-async def check_not_older(base: NodeBase) -> bool:
+async def check_not_older(base: NodeBase, recovered: Recovered) -> bool:
     """Raise DataDirectoryError for an older copy. It is marked as retired, so that the next start does not pass for a newer one.
 
     Returns False if no seed remembers the last process of this node, as after an outage of all. Then any node may be an older copy.
     """
-    identity, store = base.identities.load(), base.store
+    identity = base.identities.load()
     if identity is None or identity.state != "member" or identity.node_id != base.node_id:
         return True
-    seeds = [seed for seed in base.links.seeds if seed.node_id != base.node_id]
-    answers = await asyncio.gather(*(_ask(base, seed.address, identity.directory_id) for seed in seeds))
-    damaged = bool(store.lost) or any(log.quarantined for log in store.groups.values())
-    for seed, answer in zip(seeds, answers, strict=True):
-        if missing := answer.missing_in(base.incarnation, store.flushed_number, damaged):
+    seeds = [(seed.name, seed.address) for seed in base.links.seeds if seed.node_id != base.node_id]
+    return await _check_with(seeds, base, identity, recovered)
+
+
+async def _check_with(nodes: list[tuple[str, str]], base: NodeBase, identity: Identity, recovered: Recovered) -> bool:
+    """`check_not_older` with these names and addresses."""
+    answers = await asyncio.gather(*(_ask(base, address, identity.directory_id) for _, address in nodes))
+    for (name, _), answer in zip(nodes, answers, strict=True):
+        if missing := answer.missing_in(base.incarnation, recovered.flushed_number, recovered.is_damaged):
             base.identities.save(as_retired(identity))
             raise DataDirectoryError(
-                f"this data directory is out of date: node {seed.name} knows of {missing} of node {base.node_id}. It is an older copy, or its "
+                f"this data directory is out of date: node {name} knows of {missing} of node {base.node_id}. It is an older copy, or its "
                 "disk has lost writes. It lacks votes and records that the node has acknowledged. Start the node with its newest directory; "
                 f"if that is lost, run kraft-ctl unregister {base.node_id} and start it with an empty one"
             )
@@ -93,37 +102,34 @@ class TermJump:
     Raft would take them for the same.
     """
 
-    def __init__(self, base: NodeBase, member: Member, flushed_number: int) -> None:
-        """`flushed_number`: the last flush that the data directory had at the start."""
+    def __init__(self, base: NodeBase, member: Member, recovered: Recovered) -> None:
         self._base = base
         self._member = member
-        self._flushed_number = flushed_number
-        self._skipping: list[_Skipping] = []
+        self._recovered = recovered
+        # With fewer voters, each takes part in every election.
+        self._groups = [group for group in member.driver.groups.values() if not group.fresh and len(group.core.membership.voters) > 2]
         skipped = base.random.randrange(*TERMS_SKIPPED)
-        for group in member.driver.groups.values():
-            if not group.fresh and len(group.core.membership.voters) > 2:  # with fewer voters, each takes part in every election
-                self._skipping.append(_Skipping(group, group.core.term_min, group.term + skipped))
-                member.driver.elections.require_term(group, group.term + skipped)
+        for group in self._groups:
+            member.driver.elections.skip_to(group, group.term + skipped)
 
     async def maybe_call_off(self) -> None:
-        """Skip no terms if a voter that is no seed remembers this very data directory. Call it before the node registers its new process."""
+        """Skip no terms if a voter that is no seed remembers this very data directory. Call it before the node registers its new process.
+
+        Raises DataDirectoryError if one knows that it is an older copy.
+        """
         base, meta = self._base, self._member.meta_group
         seeds = {seed.node_id for seed in base.links.seeds}
         others = {node_of(voter) for voter in meta.core.membership.voters} - seeds - {base.node_id}
-        if not others or not self._skipping:
+        if not others:
             return
         end_ms = base.clock.now_ms() + ADDRESSES_WAIT_MS
         while not others <= base.links.peers.keys() and base.clock.now_ms() < end_ms:  # they are in the log, which is being applied
             await sleep(base.clock, POLL_MS)
-        addresses = [base.links.peers[node] for node in sorted(others) if node in base.links.peers]
-        answers = await asyncio.gather(*(_ask(base, address, self._member.identity.directory_id) for address in addresses))
-        is_remembered = any(answer.flushed_number for answer in answers)
-        may_be_older = any(answer.missing_in(base.incarnation, self._flushed_number, damaged=False) for answer in answers)
-        if may_be_older or not is_remembered:
-            return
-        for group, term_min_before, term_min in self._skipping:
-            if group.core.term_min == term_min:  # else it was raised again, for another reason
-                group.core.term_min = term_min_before
+        nodes = [(str(node), base.links.peers[node]) for node in sorted(others) if node in base.links.peers]
+        is_remembered = await _check_with(nodes, base, self._member.identity, self._recovered)
+        if is_remembered and not self._recovered.is_damaged:  # a damaged directory may lack writes
+            for group in self._groups:
+                self._member.driver.elections.skip_to(group, 0)
 
 
 async def _ask(base: NodeBase, address: str, directory_id: str) -> Remembered:

@@ -20,7 +20,12 @@ from tests.processes import ProcessCluster, wait_until
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("restarted", "seeds", "reason"),
-    [(False, True, "knows of later writes"), (True, True, "knows of a later start"), (True, False, "was started later")],
+    [
+        (False, True, "knows of later writes"),
+        (True, True, "knows of a later start"),
+        (False, False, "knows of later writes"),
+        (True, False, "knows of a later start"),
+    ],
 )
 def test_an_older_copy_is_refused_and_the_newest_directory_still_starts(tmp_path: Path, restarted: bool, seeds: bool, reason: str) -> None:
     with ProcessCluster(tmp_path) as cluster:
