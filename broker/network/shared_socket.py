@@ -7,6 +7,7 @@ worker. It has SO_REUSEPORT: workers of earlier releases, and one that gets no a
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import fcntl
 import logging
 import os
@@ -48,7 +49,7 @@ class SharedSocket:
             for one in self.sockets:
                 on_error.enter_context(one)
                 one.setblocking(False)
-            self.memory = descriptors[0] if descriptors else os.memfd_create(stem)
+            self.memory = descriptors[0] if descriptors else _shared_memory(stem)
             on_error.callback(os.close, self.memory)
             with socket_address(self._path) as name:
                 self._offer = socket.create_server(name, family=socket.AF_UNIX)
@@ -71,6 +72,17 @@ class SharedSocket:
         for one in (self._offer, *self.sockets):
             one.close()
         os.close(self.memory)
+
+
+def _shared_memory(name: str) -> int:
+    """The descriptor of a new file that is on no disk. Some builds of Python, such as conda-forge's, lack the function of the C library."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name)
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    os.set_inheritable(descriptor, False)
+    return descriptor
 
 
 @contextmanager

@@ -101,6 +101,12 @@ async def test_workers_that_start_together_share_one_socket_and_take_turns(machi
     assert machine.bound == 1
 
 
+async def test_workers_take_turns_on_a_build_of_python_without_memfd_create(machine, monkeypatch):
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    await machine.start_all()
+    assert await machine.spread(6) == {0: 2, 1: 2, 2: 2}
+
+
 async def test_the_worker_with_the_fewest_connections_gets_the_next(machine):
     await machine.start_all(balancing=LEAST_CONNECTIONS)
     machine.workers[0].connections, machine.workers[1].connections = 20, 5
