@@ -4,6 +4,7 @@ from __future__ import annotations
 
 _THREADS = "every worker always checks the records that it receives; for more cores, raise workers.count"
 _MEMORY = "memory that is no longer used is freed at once; low_memory_mode also returns it to the system within seconds"
+_DURABLE = "a record is always on the disk before it is acknowledged; writes share their fsyncs, see cluster.storage.wal_profile"
 
 _ADVICE = {
     "memoryreservation": "write workers.memory_reservation",
@@ -18,6 +19,11 @@ _ADVICE = {
     "memorycheckinterval": "write workers.health_check_interval_ms",
     "memoryleakdetection": "the supervisor always warns of memory that only grows",
     "autoscaling": "workers.max turns it on (docs/operations/workers.md)",
+    "processmanagement": "write workers.max_crashes, workers.restart_delay_ms and workers.memory_limit",
+    "healthcheck": "the supervisor's checks have keys such as workers.health_check_interval_ms; for a check of your own, write health_check.url",
+    "ipc": "write workers.ipc_timeout_ms, workers.ipc_max_message_size, workers.ipc_compression or workers.heartbeat_interval_ms",
+    "fsyncmode": _DURABLE,
+    "batchfsyncinterval": _DURABLE,
     "logworkerevents": "the supervisor always logs the events of workers",
     "garbagecollectionhint": _MEMORY,
     "cpuoptimization": "for less CPU time, install with CHRONIK_COMPILED=1; for more cores, raise workers.count",

@@ -14,6 +14,7 @@ def test_each_known_name_in_a_file_is_refused_with_what_serves_instead(tmp_path)
         "[resources.memoryManagement]\nmemoryReservation = '256MB'\ngarbageCollectionHint = true\n"
         "[resources.performanceOptimization]\nlowMemoryMode = true\ncpuOptimization = true\nioOptimization = true\n"
         "[loadBalancing]\nhealthyOnly = true\n[cluster.raft]\nincremental_snapshots = true\n"
+        "[processManagement]\nmaxRestarts = 5\n[healthCheck]\nmaxFailures = 2\n[ipc]\ntimeout = 60000\n[storage]\nfsyncMode = 'batch'\n"
     )
     with pytest.raises(ConfigError) as raised:
         load({}, {}, path)
@@ -25,6 +26,10 @@ def test_each_known_name_in_a_file_is_refused_with_what_serves_instead(tmp_path)
         ("ioOptimization", "wal_profile"),
         ("loadBalancing", "workers.load_balancing.strategy"),
         ("incremental_snapshots", "snapshots are always whole"),
+        ("processManagement", "workers.max_crashes"),
+        ("healthCheck", "workers.health_check_interval_ms"),
+        ("ipc", "workers.ipc_timeout_ms"),
+        ("fsyncMode", "always on the disk"),
     ]
     for problem, (name, advice) in zip(raised.value.problems, expected, strict=True):
         assert name in problem.partition("; ")[0] and advice in problem.partition("; ")[2]
