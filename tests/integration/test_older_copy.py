@@ -24,7 +24,7 @@ from tests.processes import ProcessCluster, wait_until
         (False, True, "knows of later writes"),
         (True, True, "knows of a later start"),
         (False, False, "knows of later writes"),
-        (True, False, "knows of a later start"),
+        (True, False, "knows of a later start|was started later"),  # its own log may tell it first
     ],
 )
 def test_an_older_copy_is_refused_and_the_newest_directory_still_starts(tmp_path: Path, restarted: bool, seeds: bool, reason: str) -> None:
@@ -48,7 +48,7 @@ def test_an_older_copy_is_refused_and_the_newest_directory_still_starts(tmp_path
         data.rename(tmp_path / "newest")
         (tmp_path / "older").rename(data)
         node.start(CHRONIK_SEED_NODES=node.seeds if seeds else "[]")
-        assert reason in exit_of(node)
+        assert re.search(reason, exit_of(node))
         node.start()
         assert "has since run with a copy of it" in exit_of(node)
 
