@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from broker.config import NodeConfig, TlsConfig
 from chronik._kafka.errors import TlsError
 from cli.config import ConfigError, Settings, node_config
 from cli.exits import StartError, check_port
+from cli.worker_directories import run_directory
+
+
+def obstacles_file(data_dir: Path) -> Path:
+    """What would stop the next start of the supervisor, one a line. Only it has the configuration file, and only workers have health."""
+    return run_directory(data_dir) / "obstacles"
 
 
 def bound_ports(config: NodeConfig) -> list[tuple[str, int, str]]:
@@ -46,4 +54,7 @@ def obstacles_to_restart(running: NodeConfig, load_again: Callable[[], Settings]
             check()
         except (StartError, TlsError) as error:
             found.append(str(error))
+    if running.worker == 0:
+        with suppress(FileNotFoundError):
+            found += obstacles_file(running.data_dir).read_text(errors="replace").splitlines()
     return found

@@ -15,8 +15,8 @@ from cli.config import ConfigError, Settings, node_config
 from cli.disk_links import check_links
 from cli.exits import StartError, check_port
 from cli.next_start import tls_of
-from cli.start import check_not_kafkas, has_workers
-from cli.worker_directories import with_data
+from cli.start import check_not_kafkas
+from cli.worker_directories import has_workers, with_data
 from wal import system
 
 

@@ -27,7 +27,8 @@ from cli import file_modes
 from cli.config import kafka_directories
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError
-from cli.start import budget_bytes, check_not_kafkas, check_ports, check_system, has_workers, prepare_directory
+from cli.start import budget_bytes, check_not_kafkas, check_ports, check_system, prepare_directory
+from cli.worker_directories import has_workers
 
 
 def read_request(url: str, at: str | None, takes_over: bool = False, allows_partial: bool = False) -> Request:

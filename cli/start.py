@@ -31,7 +31,7 @@ from cli.config import Settings, kafka_directories, node_config
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError, check_port, explain, next_command
 from cli.next_start import bound_ports, obstacles_to_restart
-from cli.worker_directories import with_data
+from cli.worker_directories import has_workers
 from wal import system
 from wal.settings import WalSettings
 
@@ -73,7 +73,7 @@ def run_resolved(
         if has_workers(config):
             from cli import workers  # slow to import
 
-            return workers.run(config, on_ready, follows)
+            return workers.run(config, on_ready, follows, load_again)
         allocator.tune(os.environ, budget_bytes(config), config.low_memory_mode)
         prepare_directory(config)
         check_ports(config)
@@ -178,13 +178,6 @@ def _start_again(follows_parent: bool) -> NoReturn:
     logs.logger(logs.SERVER).info("Stopped; starting again")
     audit.stop()
     processes.start_again(follows_parent)
-
-
-def has_workers(config: NodeConfig) -> bool:
-    """Whether this process is the supervisor of several workers. Workers with data run even if the configuration no longer has them, because
-    partitions have replicas there."""
-    several = config.workers.count != "1" or max(config.workers.min, config.workers.max) > 1
-    return config.worker is None and (several or with_data(config.data_dir) > 1)
 
 
 def check_system(config: NodeConfig) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from broker.config import WORKERS_MAX
+from broker.config import WORKERS_MAX, NodeConfig
 from cli.exits import Exit, StartError
 
 
@@ -20,6 +20,13 @@ def run_directory(data_dir: Path) -> Path:
 def with_data(data_dir: Path) -> int:
     """Number of workers that have data on this machine. They must run, because partitions have replicas there."""
     return 1 + max((number for number in range(1, WORKERS_MAX) if directory(data_dir, number).is_dir()), default=0)
+
+
+def has_workers(config: NodeConfig) -> bool:
+    """Whether this process is the supervisor of several workers. Workers with data run even if the configuration no longer has them, because
+    partitions have replicas there."""
+    several = config.workers.count != "1" or max(config.workers.min, config.workers.max) > 1
+    return config.worker is None and (several or with_data(config.data_dir) > 1)
 
 
 def check_volume(data_dir: Path, workers: int, key: str = "data_dir") -> None:

@@ -22,14 +22,15 @@ from admin_api.local_token import LocalToken
 from broker.config import MIB, WORKER_STRIDE, WORKERS_MAX, ListenerConfig, NodeConfig, Seed
 from broker.io.machine import BUDGET_SHARE, cores
 from chronik._base.address import join_address
-from cli.config import ConfigError
+from cli.config import ConfigError, Settings, node_config
 from cli.config.handover import to_variables
 from cli.config.keys import KEYS
 from cli.config.resolve import as_worker, split_address
 from cli.disk_links import wanted_links
 from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
+from cli.next_start import obstacles_file
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
-from cli.worker_directories import check_volume, directory, run_directory, with_data
+from cli.worker_directories import check_volume, directory, has_workers, run_directory, with_data
 from supervisor.cluster import ChangeError
 from supervisor.memory import total_memory
 from supervisor.process import WorkerPlan, running_pid
@@ -41,6 +42,7 @@ log = logging.getLogger("chronik_server")
 LOOPBACK = "127.0.0.1"
 LISTENER_PORT_STEP = 1_000
 """Distance between the ports of one worker for its listeners; more than all workers need."""
+WATCH_EVERY_S = 15.0
 _OWN = ("CHRONIK_READY_FD", "NOTIFY_SOCKET")
 """Variables for the supervisor only, which reports when all workers are ready."""
 
@@ -227,8 +229,8 @@ def _wanted(config: NodeConfig) -> int:
     return max(count(config), config.workers.min)
 
 
-def _checked_plans(config: NodeConfig) -> list[WorkerPlan]:
-    """The workers with which this machine starts. Raises StartError if it lacks memory, ports or a volume for them."""
+def _fitting_plans(config: NodeConfig) -> list[WorkerPlan]:
+    """The workers with which this machine starts. Raises StartError if it lacks memory or a volume for them."""
     number = max(_wanted(config), with_data(config.data_dir))
     try:
         planned = plans(config, number)
@@ -237,6 +239,12 @@ def _checked_plans(config: NodeConfig) -> list[WorkerPlan]:
         raise StartError(Exit.USAGE, str(error)) from error
     check_memory(config, number)
     check_volumes(config, number)
+    return planned
+
+
+def _checked_plans(config: NodeConfig) -> list[WorkerPlan]:
+    """The same, but also raises StartError for ports that are taken."""
+    planned = _fitting_plans(config)
     if not any(running_pid(plan) for plan in planned):
         for one in config.open_listeners:
             check_port(one.host, one.port, "listeners" if one.name else "--kafka-port")
@@ -251,8 +259,39 @@ def checked_configs(config: NodeConfig) -> list[NodeConfig]:
     return [_config_of(config, plan.number, plan.kafka_port, len(planned)) for plan in planned]
 
 
-def run(config: NodeConfig, on_ready: Callable[[], None], follows: bool) -> int:
-    """Run the workers until a signal. `on_ready`: called when all of them serve clients. `follows`: whether they end with this process."""
+def note_obstacles(data_dir: Path, load_again: Callable[[], Settings] | None) -> None:
+    """Tell worker 0 what in the configuration, as it is now, would stop the next start of the supervisor. Blocks, and raises OSError."""
+    found: list[str] = []
+    try:
+        if load_again is not None and has_workers(config := node_config(load_again())):
+            _fitting_plans(config)
+    except ConfigError as error:
+        found = list(error.problems)
+    except StartError as error:
+        found = [str(error)]
+    path = obstacles_file(data_dir)
+    if not found:
+        path.unlink(missing_ok=True)
+        return
+    new = path.with_suffix(".new")
+    new.write_text("\n".join(found), errors="replace")
+    new.replace(path)
+
+
+async def _watch_configuration(data_dir: Path, load_again: Callable[[], Settings] | None) -> None:
+    while True:
+        try:
+            await asyncio.to_thread(note_obstacles, data_dir, load_again)
+        except OSError as error:
+            log.warning("what a restart needs cannot be checked now: %s", error)
+        await asyncio.sleep(WATCH_EVERY_S)
+
+
+def run(config: NodeConfig, on_ready: Callable[[], None], follows: bool, load_again: Callable[[], Settings] | None = None) -> int:
+    """Run the workers until a signal. `on_ready`: called when all of them serve clients. `follows`: whether they end with this process.
+
+    `load_again`: see `Settings`.
+    """
     if follows:
         os.environ["CHRONIK_PARENT_PID"] = str(os.getpid())  # the workers inherit it
     planned = _checked_plans(config)
@@ -264,7 +303,9 @@ def run(config: NodeConfig, on_ready: Callable[[], None], follows: bool) -> int:
             if worker >= number:
                 path.unlink()
         log.info("supervisor (pid %d) starts %d workers; %d cores are available", os.getpid(), number, cores())
-        return asyncio.run(_supervise(config, planned, on_ready))
+        with asyncio.Runner() as runner:
+            _watching = runner.get_loop().create_task(_watch_configuration(config.data_dir, load_again))  # the runner cancels it
+            return runner.run(_supervise(config, planned, on_ready))
 
 
 def _describe_exit(code: int) -> str:

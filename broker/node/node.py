@@ -188,6 +188,7 @@ class Node:
         await member.clocks.read()  # before this node takes its own clock for right
         member.serve()
         runner = TaskRunner(base, progress, member, self._task_notes, self.restart.set)
+        runner.watch = self.health.restart_watch
         replacement = Replacement(base, member.driver, self.health.disk)
         self.health.replacement = replacement
         self._movement.loads = Loads(member.replicas.by_id)

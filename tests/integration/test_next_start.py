@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.integration.commands import administer, ctl
+from tests.integration.machine import Machine, running
 from tests.processes import ProcessCluster, wait_until
 
 pytestmark = pytest.mark.slow
@@ -33,6 +34,37 @@ def test_a_broken_configuration_and_a_lost_file_are_reported_until_they_are_mend
         for path, content in copies.items():
             path.write_bytes(content)
         wait_until("their end", lambda: not obstacles(node))
+
+
+def test_a_rolling_restart_waits_while_a_node_would_not_come_back(tmp_path):
+    cluster, file = ProcessCluster(tmp_path), tmp_path / "chronik.toml"
+    node = cluster.nodes[2]
+    file.write_text("")
+    node.flags = ["--config", str(file)]
+    with cluster:
+        file.write_text("low_memory_mod = true\n")
+        wait_until("the task", lambda: administer(cluster, "rolling-restart", "2", "--no-wait").returncode == 0)
+        wait_until("the reason", lambda: "waiting: node 2 would not start again" in ctl(cluster, "task list --format json"))
+        assert node.running and "starting again" not in node.log.read_text()
+        file.write_text("low_memory_mode = true\n")
+        wait_until("its end", lambda: json.loads(cluster.nodes[1].get("/admin/tasks")[1])[0]["state"] == "done")
+        assert "starting again" in node.log.read_text()
+
+
+def test_the_configuration_file_of_a_supervisor_is_watched_too(tmp_path):
+    file = tmp_path / "chronik.toml"
+    file.write_text("")
+    with running(Machine(tmp_path, 2, CHRONIK_CONFIG=str(file))) as machine:
+
+        def is_reported():
+            return "restart_would_fail" in machine.get("/health", port=machine.kafka + 2)[1]
+
+        assert not is_reported()
+        file.write_text("[workers]\nmemory_reservation = '1000GiB'\n")
+        wait_until("the report", is_reported)
+        assert "would not start again: Insufficient memory" in machine.log.read_text()
+        file.write_text("")
+        wait_until("its end", lambda: not is_reported())
 
 
 def test_add_voter_waits_for_a_node_that_starts_later(tmp_path):

@@ -31,6 +31,7 @@ from broker.metadata.tasks import (
     step_of,
 )
 from broker.node.health.problems import named, partition_problems
+from broker.node.health.restart_watch import RestartWatch
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
@@ -65,6 +66,7 @@ class TaskRunner:
         self._member = member
         self._notes = notes
         self._restart = restart
+        self.watch: RestartWatch | None = None  # in real processes
         self._advancing = OneAtATime(base.tasks.spawn)
         base.links.serve(METHOD_UNSETTLED, self._serve_unsettled)
         base.links.serve(METHOD_RESTART, self._serve_restart)
@@ -151,8 +153,8 @@ class TaskRunner:
         node = next((node for node in left if node != here), here)
         if node == here:
             return self._hand_over_metadata("the leader is restarted next")
-        await self._base.links.call(node, METHOD_RESTART, dict(task.restarts)[node].to_bytes(8, "big"), CALL_TIMEOUT_MS)
-        return f"restarting node {node}"
+        refusal = await self._base.links.call(node, METHOD_RESTART, dict(task.restarts)[node].to_bytes(8, "big"), CALL_TIMEOUT_MS)
+        return f"waiting: {refusal.decode()}" if refusal else f"restarting node {node}"
 
     def _hand_over_metadata(self, reason: str) -> str:
         """The new leader goes on with the task."""
@@ -195,8 +197,13 @@ class TaskRunner:
         return self._own_unsettled()[:UNSETTLED_TEXT_MAX].encode()
 
     async def _serve_restart(self, sender: int, payload: bytes) -> bytes:
-        """`payload`: incarnation of the process that must end, so that a request that arrives late does not end its successor."""
+        """`payload`: incarnation of the process that must end, so that a request that arrives late does not end its successor.
+
+        Returns why this node stays, or nothing.
+        """
         if self._base.incarnation <= int.from_bytes(payload, "big"):
+            if self.watch is not None and await self.watch.would_fail():
+                return f"node {self._base.node_id} would not start again; see its log and its health".encode()
             log.info("Node %d requests a restart of this node", sender)
             self._restart()
         return b""

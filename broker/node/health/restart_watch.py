@@ -46,7 +46,12 @@ class RestartWatch:
             self._next_ms = now_ms + CHECK_EVERY_MS
             self._checking.maybe_start(self.check)
 
-    async def check(self) -> None:
+    async def would_fail(self) -> bool:
+        """Whether the node would not come back from a restart. It checks afresh: the configuration is often changed just before."""
+        await self._check_files()
+        return bool(self._lost_file or self._obstacles)
+
+    async def _check_files(self) -> None:
         try:
             obstacles = await asyncio.to_thread(self._check_start)
             self._lost_file = await asyncio.to_thread(self._find_lost_file)
@@ -56,6 +61,9 @@ class RestartWatch:
             for text in set(obstacles).difference(self._obstacles):
                 log.warning("this node would not start again: %s", text)
             self._obstacles = obstacles
+
+    async def check(self) -> None:
+        await self._check_files()
         alive = self._alive() - {self._base.node_id}
         peers = {node: address for node, address in self._base.links.peers.items() if node in alive}
         failed = await asyncio.to_thread(partial(self._connect_to_all, peers))

@@ -12,7 +12,7 @@ from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables, to_variables
 from cli.config.inputs import Inputs
 from cli.config.keys import DECLARED, KEYS
-from cli.start import has_workers
+from cli.worker_directories import has_workers
 
 NAMED = {"listeners": "SSL://:9094,PLAINTEXT://:9092"}
 

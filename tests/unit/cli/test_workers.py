@@ -13,7 +13,7 @@ from cli import workers
 from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables
 from cli.exits import StartError
-from cli.start import has_workers
+from cli.worker_directories import has_workers
 from supervisor.cluster import ChangeError
 
 GIB = 1 << 30
