@@ -48,6 +48,8 @@ ENTRY_BATCHES_MAX: Final = 2_000
 """An entry is applied and searched in one turn of the event loop, batch by batch. 16 MiB could hold 240,000 of them."""
 GAP_GRACE_MS: Final = 5_000
 """A client has several requests in flight when the first is refused. The others arrive within milliseconds, the retry a little later."""
+MARKER_AHEAD_MS_MAX: Final = 3_600_000
+"""A marker that is dated further ahead would stop retention until then, so it gets the leader's time instead of the coordinator's."""
 _SLICE_BYTES: Final = 16 * 1024 * 1024
 _NO_ERROR: Final = ErrorCode.NONE
 
@@ -261,7 +263,9 @@ class Appender:
         if self.config.is_copy and self.copy_state.phase != PROMOTED and self.leading and self.group.lease_valid():
             done(AppendResult(ErrorCode.NONE))  # the source has the transaction or none has, and a marker would take an offset of the source
             return
-        records = memoryview(marker_batch(marker, marker.decided_ms if marker.decided_ms >= 0 else self._context.wall_time_ms()))
+        now_ms = self._context.wall_time_ms()
+        is_dated = 0 <= marker.decided_ms <= now_ms + MARKER_AHEAD_MS_MAX
+        records = memoryview(marker_batch(marker, marker.decided_ms if is_dated else now_ms))
         refusal = self._refusal(len(records), -1, marker=True)
         if refusal is not None:
             done(refusal)

@@ -193,3 +193,14 @@ def test_a_follower_describes_a_producer_with_the_time_of_its_marker():
     restart(replica)
     replica.depose(5)
     assert [(one.producer_id, one.last_timestamp) for one in replica.partition.describe_producers()] == [(7, NOW + 5)]
+
+
+@pytest.mark.parametrize(("decided_ms", "time_ms"), [(NOW - HOUR, NOW - HOUR), (NOW + 5, NOW + 5), (NOW + 1_000 * HOUR, NOW)])
+def test_a_marker_has_the_time_of_its_decision_unless_that_would_stop_retention(decided_ms, time_ms):
+    replica = leader()
+    replica.partition.append_marker(Marker(7, 1, 0, True, decided_ms), lambda result: None)
+    replica.collect()
+    replica.commit()
+    restart(replica)
+    replica.depose(5)
+    assert [one.last_timestamp for one in replica.partition.describe_producers()] == [time_ms]
