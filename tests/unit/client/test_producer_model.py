@@ -143,6 +143,24 @@ def test_each_record_is_stored_once_and_in_order_or_reported(part):
     assert seen[int] > seen[UnknownResultError] > 0 and seen[ErrorCode.INVALID_RECORD] and not seen[ErrorCode.MESSAGE_TOO_LARGE]
 
 
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_batch_in_flight_goes_to_a_restored_topic_only_if_the_replaced_one_refuses_it(is_stored):
+    world = World(0)
+    former, restored = (TopicMetadata("t", topic_id, 0, [MetadataResponsePartition()], {0: 1}, 0.0) for topic_id in (b"former", b"restored"))
+    world.topic.add(Delivery("t", [Record(0, 0, None, b"once")], [0], LATER_S, lambda _: None), former, 0.0)
+    ((_, queue),) = world.topic.due()
+    batch = queue.take(1, world.epochs.take, 0.0)
+    world.topic.refresh(restored, LATER_S)
+    assert not list(world.topic.due())
+    if is_stored:
+        queue.acknowledge(batch, 0, 0.0)
+    else:
+        queue.refuse(batch, 1, refusal(ErrorCode.NOT_LEADER_OR_FOLLOWER, "write", kind=LeaderRefusedError))
+        assert world.topic.plan_refresh(0.0)
+    world.topic.refresh(restored, LATER_S)
+    assert [queue.topic_id for _, queue in world.topic.due()] == ([] if is_stored else [b"restored"])
+
+
 def test_the_last_epoch_asks_for_a_new_producer_id():
     epochs = Epochs(is_idempotent=True)
     epochs.upcoming = Identity(7, 32765, 0)

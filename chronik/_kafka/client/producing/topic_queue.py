@@ -113,6 +113,8 @@ class TopicQueue:
             return
         self._failure = None
         if self.is_replaced_by(found):
+            if any(queue.batch is not None and queue.batch.node is not None for queue in self._busy.values()):
+                return  # the former topic may still acknowledge that batch, and a restore may keep its records
             self._start_again()
         self._metadata = found
         for queue in self._busy.values():
