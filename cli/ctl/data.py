@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, nullcontext
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -19,6 +19,7 @@ from cli.ctl.output import counted, yaml_lines
 from cli.terminal import escapes_of
 
 if TYPE_CHECKING:
+    from chronik._kafka.client.connection.client import Client
     from chronik._kafka.client.consuming.reader import Found, Reader
     from cli.ctl.records import Line, LineParser
     from cli.ctl.schema_records import Decoder
@@ -46,6 +47,9 @@ def produce(
     read_json: Annotated[bool, typer.Option("--json", help="Each line is a record as `consume --format json` prints it.")] = False,
     whole: Annotated[bool, typer.Option("--whole", help="Each file, or the whole standard input, is one record.")] = False,
     by_key: Annotated[bool, typer.Option("--by-key", help="With --json: place records by key, not in the partition that they name.")] = False,
+    partitioner: Annotated[
+        str | None, typer.Option("--partitioner", help="Place records by key: murmur2 as Java clients do, or crc32 as librdkafka does.")
+    ] = None,
     raw: Annotated[bool, typer.Option("--raw", help="Keep a CR at the end of a line, a byte order mark, and UTF-16.")] = False,
     compression: Annotated[str, typer.Option("--compression", "-z", help="none, gzip, snappy, lz4 or zstd.")] = "none",
     value_schema: Annotated[
@@ -62,7 +66,7 @@ def produce(
     if compression not in CODECS:
         raise usage(f"--compression is '{compression}', but must be one of {', '.join(CODECS)}")
     from chronik._kafka.client.producing.producer import Producer
-    from cli.ctl.records import LineParser, partition_for
+    from cli.ctl.records import LineParser
 
     warn_once = cache(warn)
     if key_separator is not None and (read_json or key is not None):
@@ -77,7 +81,7 @@ def produce(
 
         schemas, messages = {"key": key_schema, "value": value_schema}, {"key": key_message, "value": value_message}
         parser.encode = Encoder(session.registry(), topic, schemas, messages).encode
-    keep = read_json and partition is None and not by_key
+    place = _placing(partition, partitioner, read_json and not by_key, warn_once)
     written: dict[int, dict[str, int]] = {}
     total = 0
     with session.kafka() as client, Producer(client, CODECS.index(compression)) as producer:
@@ -87,7 +91,7 @@ def produce(
             for lines in _lines(files, parser, whole, raw):
                 if not (total or whole or raw or read_json or value_schema) and lines and b"\r" in (lines[0].record.value or b""):
                     warn_once("the first line contains a CR, which is stored; only LF and CRLF end a line")
-                numbers = [partition_for(line, len(found.partitions), warn_once) if keep else partition for line in lines]
+                numbers = [place(line, len(found.partitions)) for line in lines]
                 delivery = producer.send(topic, [line.record for line in lines], numbers)
                 try:
                     delivery.result()
@@ -102,6 +106,21 @@ def produce(
     places = ", ".join(f"{topic}-{row['partition']} from offset {row['first_offset']}" for row in written.values())
     text = f"{counted(total, 'record')} written to {places if len(written) < 4 else f'{len(written)} partitions of {topic}'}"
     return Answer({"topic": topic, "records": total, "partitions": list(written.values())}, [text if total else "nothing to write"])
+
+
+def _placing(partition: int | None, partitioner: str | None, keep: bool, warn_once: Callable[[str], None]) -> Callable[[Line, int], int | None]:
+    """Chooses a line's partition among so many; None leaves it to the producer. `keep`: the one that the line names."""
+    from chronik._kafka.client.producing.partitioner import KEY_HASHES
+    from cli.ctl.records import partition_for
+
+    if partitioner is None:
+        return partial(partition_for, warn=warn_once) if keep and partition is None else lambda _line, _count: partition
+    if partitioner not in KEY_HASHES:
+        raise usage(f"--partitioner is '{partitioner}', but must be one of {', '.join(KEY_HASHES)}")
+    if partition is not None:
+        raise usage("choose one of --partition and --partitioner")
+    key_hash = KEY_HASHES[partitioner]
+    return lambda line, count: None if line.record.key is None else key_hash(line.record.key) % count
 
 
 def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: bool) -> Iterator[list[Line]]:
@@ -158,7 +177,12 @@ def consume(
         decoder = Decoder(session.registry())
     with session.kafka() as client:
         numbers = sorted(one.partition_index for one in client.topic(topic).partitions)
+        wants_all = not follow and group is None and count is None and last is None
+        written = _written_ends(client, topic, partition or numbers, numbers) if wants_all else {}
         reader = Reader(client, topic, partition or numbers)
+        held = [f"{topic}-{number} from offset {reader.ends[number]}" for number, end in written.items() if reader.ends[number] < end]
+        if held:
+            warn(f"an open transaction hides the records of {', '.join(held)}; to get them, read again when it has ended")
         offsets = reader.first if from_offset is None else dict.fromkeys(reader.first, from_offset)
         if from_offset is not None and from_offset > (end := max(reader.ends.values())):
             warn(f"--from-offset {from_offset} is beyond the last record; the highest end offset is {end}")
@@ -180,6 +204,14 @@ def consume(
         except KeyboardInterrupt:
             if not follow:
                 raise
+
+
+def _written_ends(client: Client, topic: str, wanted: list[int], existing: list[int]) -> dict[int, int]:
+    """With open transactions. Ask before a reader takes its ends, or new records would look like hidden ones."""
+    from chronik._kafka.client.administration.offsets import LATEST, list_offsets
+
+    places = {(topic, number): LATEST for number in wanted if number in existing}
+    return {number: offset for (_, number), offset in list_offsets(client, places).items()}
 
 
 def _records(reader: Reader, offsets: dict[int, int], last: int | None, follow: bool) -> Generator[list[Found], None, None]:

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Callable, Mapping, Sequence
 
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import ClientError, RefusedError, UnknownResultError, UnreachableError, check
-from chronik._kafka.client.producing.partitioner import murmur2
+from chronik._kafka.client.producing.partitioner import KEY_HASHES
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 from cli.testing.attempts import Attempt, failure, retry, wait_for_all_nodes
 from cli.testing.clusters import Cluster, ClusterError, Node, UnknownTopicError
-
-KEY_HASHES: Mapping[str, Callable[[bytes], int]] = {"murmur2": lambda key: murmur2(key) & 0x7FFFFFFF, "crc32": zlib.crc32}
-"""By partitioner: that of Kafka's Java client, and librdkafka's default."""
 
 
 def _describe(client: Attempt, name: str, create: bool = False) -> TopicMetadata:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from struct import unpack_from
+from zlib import crc32
 
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.records.reader import Record
@@ -22,6 +23,10 @@ def murmur2(data: bytes) -> int:
         found = (found ^ int.from_bytes(data[whole:], "little")) * factor & mask
     found = (found ^ found >> 13) * factor & mask
     return found ^ found >> 15
+
+
+KEY_HASHES: Mapping[str, Callable[[bytes], int]] = {"murmur2": lambda key: murmur2(key) & 0x7FFFFFFF, "crc32": crc32}
+"""By partitioner: that of Kafka's Java client, and librdkafka's default."""
 
 
 def partition_of(key: bytes, count: int) -> int:
