@@ -223,12 +223,14 @@ class Seam(msgspec.Struct, frozen=True, array_like=True):
     """Where a partition of the replaced topic follows that of the backup, which ends at `cut_offset`. Its records from `start_offset` on are kept.
 
     `aligned`: both have the same record at each offset. Below `returned_end`, the backup brings records back that the replaced topic lacks.
+    Below `thinned_end` it does so only for consumer groups, because queues have held their unfinished jobs.
     """
 
     cut_offset: int
     start_offset: int
     aligned: bool
     returned_end: int
+    thinned_end: int = 0
 
 
 class Later(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -7,7 +7,7 @@ import pytest
 
 from chronik._kafka.client.administration import partitions
 from chronik._kafka.client.connection.client import Client, parse_servers
-from tests.integration.buckets import TIERED, VALUES, wait_tier
+from tests.integration.buckets import GROUPS, TIERED, VALUES, restoring, wait_tier
 from tests.integration.commands import ctl
 from tests.integration.test_topic_restore import commit, committed, create, producer_of, read, restore, save, with_bucket, work_off, write
 from tests.processes import wait_until
@@ -179,14 +179,93 @@ def test_records_of_a_topic_that_was_created_again_follow_those_of_the_backup(cl
     write(producer, "orders", [b"new 0", b"new 1"])
     producer.commit_transaction(60)
     commit(cluster, "fresh", "orders", [1])
-    assert "has 1 partitions now and had 2" in restore(cluster, f"orders --at {at_ms} {KEEP} --yes", code=2)
     ctl(cluster, "topic alter orders --partitions 2")
+    assert "does not come back" in restore(cluster, f"orders --at {at_ms} {KEEP} --dry-run")
 
     for moves in (True, False):
         assert ("its records get other offsets" in restore(cluster, f"orders --at {at_ms} {KEEP} --yes")) == moves
         records = read(cluster, "orders")
         assert [record[3] for record in records] == [b"old 0", b"old 1", b"new 0", b"new 1"]
         assert [committed(cluster, group, "orders") for group in ("shipping", "fresh")] == [[2], [records[-1][0]]]
+
+
+@pytest.mark.parametrize(("partitioner", "setting"), [("crc32", "consistent_random"), ("murmur2", "murmur2_random")])
+def test_keys_stay_in_order_when_producers_have_created_the_topic_with_one_partition(cluster, partitioner, setting):
+    """The steps of "If the number of partitions differs" in docs/operations/undo-a-mistake.md."""
+    topic, keys = f"carts-{partitioner}", [b"customer %d" % number for number in range(40)]
+
+    def send(value):
+        producer = producer_of(cluster, partitioner=setting)
+        for key in keys:
+            producer.produce(topic, value, key)
+        assert producer.flush(60) == 0
+
+    create(cluster, topic, {}, 5)
+    send(b"saved")
+    at_ms = save(cluster)
+    ctl(cluster, f"topic delete {topic} --yes")
+    send(b"\xff later")
+    stopped = in_transaction(cluster, topic)
+    write(stopped, topic, [b"never committed"])
+    send(None)
+    refusal = restore(cluster, f"{topic} --at {at_ms} {KEEP} --yes", code=2)
+    assert "has 1 partitions now and had 5" in refusal and "copy the later records by key" in refusal
+
+    restore(cluster, f"{topic} --at {at_ms} --replace --yes")
+    reading = f"consume {topic}-replaced --format json"
+    assert f"an open transaction hides the records of {topic}-replaced-0 from offset 40" in ctl(cluster, reading)
+    stopped.abort_transaction(60)
+    wait_until("the marker", lambda: "warning" not in ctl(cluster, reading))
+    ctl(cluster, f"produce {topic} --json --partitioner {partitioner}", stdin=ctl(cluster, reading))
+    send(b"since")
+
+    found = {}
+    for number in range(5):
+        for _, _, key, value, _ in read(cluster, topic, number):
+            found.setdefault((key, number), []).append(value)
+    assert list(found.values()) == [[b"saved", b"\xff later", None, b"since"]] * len(keys)
+
+
+def test_a_group_gets_what_a_wrong_cleanup_policy_has_removed_although_that_is_corrected(cluster):
+    create(cluster, "events", {"segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"})
+    producer = producer_of(cluster)
+    write(producer, "events", [b"read", b"unread"], key=b"ada")
+    commit(cluster, "audit", "events", [1])
+    at_ms = save(cluster)
+    write(producer, "events", [b"lost", b"kept"], key=b"ada")
+    ctl(cluster, "config set topic events cleanup.policy=compact")
+    wait_until("compaction", lambda: values(cluster, "events") == [b"kept"])
+    commit(cluster, "audit", "events", [4])
+    ctl(cluster, "config unset topic events cleanup.policy")
+    shown = restore(cluster, f"events --at {at_ms} {KEEP} --yes")
+    assert "events-0 (2 to 3)" in shown and "reads again from there" in shown
+    assert values(cluster, "events") == [b"read", b"unread", b"kept"]
+    assert committed(cluster, "audit", "events") == [1]
+
+
+def test_a_group_gets_what_retention_has_removed_behind_an_unfinished_job(cluster):
+    create(cluster, "mails", {"segment.ms": "100", "share.group.id": "workers"})
+    ctl(cluster, "config set group workers share.retention.hold.enable=true")
+    producer = producer_of(cluster)
+    write(producer, "mails", [b"delayed"], headers=[("chronik.deliver.at", b"2100-01-01T00:00:00Z")])
+    write(producer, "mails", [b"unread"])
+    commit(cluster, "archive", "mails", [1])
+    at_ms = save(cluster)
+    write(producer, "mails", [b"lost"])
+    work_off(cluster, "mails", 2)
+    ctl(cluster, "config set topic mails retention.ms=1")
+    wait_until("retention", lambda: values(cluster, "mails") == [b"delayed"])
+    commit(cluster, "archive", "mails", [3])
+    ctl(cluster, "config unset topic mails retention.ms")
+    shown = preview(cluster, f"mails --at {at_ms} {KEEP}")
+    restore(cluster, f"mails --at {at_ms} {KEEP} --yes")
+    assert "mails-0 (2 to 2)" in " ".join(shown["remarks"])
+    assert {one["group"]: one["note"] for one in shown["changes"]["positions"]} == {
+        "archive": "reads again from there",
+        "workers": "goes on where it is",
+    }
+    assert values(cluster, "mails") == [b"delayed", b"unread"]
+    assert committed(cluster, "archive", "mails") == [1]
 
 
 def test_later_records_that_were_deleted_are_named_and_no_aborted_one_appears(cluster):
@@ -251,3 +330,19 @@ def test_what_cannot_be_kept_is_refused(cluster):
     }
     for flags, reason in refusals.items():
         assert reason in restore(cluster, f"notes {flags} --yes", code=2)
+
+
+def test_a_backup_from_before_a_restore_of_the_cluster_is_refused(tmp_path):
+    url = f"file://{tmp_path}/bucket"
+    with with_bucket(tmp_path, 1) as lost:
+        create(lost, "notes", {})
+        write(producer_of(lost), "notes", [b"saved"])
+        earlier_ms = save(lost)
+    restored = restoring(tmp_path / "restored", 1, url, {**GROUPS, "CHRONIK_REMOTE_URL": url, "CHRONIK_REMOTE_BACKUP_INTERVAL": "1h"})
+    restored.nodes[1].flags.append("--take-over")
+    with restored:
+        later_ms = save(restored)
+        write(producer_of(restored), "notes", [b"since"])
+        assert "from before the whole cluster was restored" in restore(restored, f"notes --at {earlier_ms} {KEEP} --yes", code=2)
+        restore(restored, f"notes --at {later_ms} {KEEP} --yes")
+        assert values(restored, "notes") == [b"saved", b"since"]

@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from broker.backup.archive import moment
 from broker.backup.restore.topic.choosing import Found, SavedTopic
 from broker.backup.restore.topic.later.api import Ends, Replaced
@@ -14,7 +16,7 @@ from broker.backup.restore.topic.later.planning import CannotKeep, expected_shif
 from broker.backup.restore.topic.later.positions import Joint, carried_over
 from broker.backup.restore.topic.saved_positions import SavedGroup
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.records import Later
+from broker.metadata.records import Later, Seam
 from broker.node.health.problems import named
 from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
@@ -25,6 +27,7 @@ _T = TypeVar("_T")
 
 PATIENCE_S = 10.0
 RETRY_S = 0.2
+GONE = "what the earlier topic got after this backup does not come back, so take its last backup"
 
 
 class Keeping(NamedTuple):
@@ -54,8 +57,8 @@ def skipped_span(keep_later: bool, from_ms: int | None, until_ms: int | None, no
     return span
 
 
-async def plan(found: Found, saved: SavedTopic, image: MetadataImage, span: range, was_compacted: bool, replaced: Replaced) -> Keeping:
-    """`image` has a topic with the name of `saved`. Raises Refused."""
+async def plan(found: Found, saved: SavedTopic, image: MetadataImage, span: range, is_compacted: bool, replaced: Replaced) -> Keeping:
+    """`image` has a topic with the name of `saved`. `is_compacted`: in the backup, so compaction has removed nothing by mistake. Raises Refused."""
     present = image.topics[saved.topic.name]
     if found.image.cluster_id != image.cluster_id:
         reason = "that backup is from before the whole cluster was restored, so it is unknown which records came after it"
@@ -64,8 +67,10 @@ async def plan(found: Found, saved: SavedTopic, image: MetadataImage, span: rang
         reason = f"the backup of {moment(found.manifest.time_ms)} is from after --skip-from, and a restore keeps all of its records"
         raise Refused("invalid_request", reason, "leave out --at, or give it an earlier time")
     ends = await _patiently(present, partial(replaced.ends, present.topic_id))
+    if is_compacted:
+        ends = [replace(one, compacted_end=0) for one in ends]
     try:
-        seams = seams_of(saved, present, ends, was_compacted)
+        seams = seams_of(saved, present, ends)
     except CannotKeep as error:
         raise Refused("invalid_request", str(error), error.hint) from error
     return Keeping(present, Later(present.topic_id, seams, span.start, span.stop), ends)
@@ -77,23 +82,35 @@ def remarks_on(keeping: Keeping, saved: SavedTopic, config: TopicConfig, backup_
     remarks = ["the later records are kept"]
     if later.skip_until_ms:
         remarks = [f"the later records are kept, except those from {moment(later.skip_from_ms)} to {moment(later.skip_until_ms)}"]
-    seams = {f"{name}-{number}": seam for number, seam in enumerate(later.seams)}
-    holes = [
-        f"{part} ({seam.cut_offset} to {seam.start_offset - 1})"
-        for part, seam in seams.items()
-        if seam.aligned and seam.start_offset > seam.cut_offset
-    ]
+    holes = [f"{name}-{number} ({hole.start} to {hole[-1]})" for number, hole in enumerate(map(_hole, later.seams, keeping.ends)) if hole]
     if holes:
-        remarks.append(f"these later offsets are deleted, and transactions that wrote to them may be torn: {named(holes)}")
+        remarks.append(f"later records at these offsets may be lost, and their transactions may be torn: {named(holes)}")
     if not all(seam.aligned for seam in later.seams):
         remarks.append(f"{name} was created or restored again since the backup, so its records get other offsets")
+    if not _descends_from(keeping, saved):
+        remarks.append(GONE)
     if len(later.seams) > len(saved.topic.partitions):
-        remarks.append(f"it keeps the {len(later.seams)} partitions that it has now")
+        remarks.append(f"it keeps the {len(later.seams)} partitions that it has now, so a key's later records may be read before its earlier ones")
     if config.compacted and later.skip_until_ms:
         remarks.append("where compaction has removed a value for a skipped one, the key gets an older value")
     if config.compacted and backup_age_ms > config.delete_retention_ms:
         remarks.append("the backup is older than delete.retention.ms, so keys that were deleted since may come back")
     return remarks
+
+
+def _hole(seam: Seam, ends: Ends) -> range:
+    """The offsets of the present partition that the backup lacks, and from which records were removed."""
+    common_end = seam.cut_offset if seam.aligned else 0
+    if not seam.aligned and seam.start_offset > ends.start_offset:
+        common_end = seam.start_offset
+    return range(common_end, max(ends.start_offset, ends.compacted_end, ends.thinned_end))
+
+
+def _descends_from(keeping: Keeping, saved: SavedTopic) -> bool:
+    """Whether the present topic has got all that was written to the saved one."""
+    if keeping.present.topic_id == saved.topic.topic_id:
+        return True
+    return all(one.shift == 0 and saved.topic.topic_id in dict(one.ancestors) for one in keeping.ends[: len(saved.topic.partitions)])
 
 
 async def preview_keeping(changes: Json, keeping: Keeping, saved: Sequence[SavedGroup], replaced: Replaced) -> Json:
@@ -103,10 +120,11 @@ async def preview_keeping(changes: Json, keeping: Keeping, saved: Sequence[Saved
     joints = [Joint(seam, expected_shift(seam)) for seam in keeping.later.seams]
     partitions = [{**row, "kept": [kept.start, kept.stop]} for row, kept in zip(changes["partitions"], keeping.kept, strict=True)]
     now, then = _starts(present), _starts(saved)
+    queues = {one.name for one in saved if one.queue_topics}
     rows = []
     for place, restored in sorted(_starts(carried_over(saved, present, joints)).items()):
         joint = joints[place[1]]
-        goes_back = place in then and (place not in now or joint.returns_to(then[place]))
+        goes_back = place in then and (place not in now or joint.returns_to(then[place], place[0] in queues))
         note = "reads again from there" if goes_back else "goes on where it is"
         rows.append({"group": place[0], "partition": place[1], "now": now.get(place), "restored": restored, "note": note})
     return {**changes, "partitions": partitions, "positions": rows}

@@ -24,7 +24,7 @@ from broker.metadata.restores import running_restores
 from broker.metadata.tasks import DONE
 from broker.metadata.topic_names import check_topic_name
 from broker.node.administration.backup_reading import accept_gaps, read_backup
-from broker.node.administration.keeping_later import Keeping, plan, preview_keeping, remarks_on, skipped_span
+from broker.node.administration.keeping_later import GONE, Keeping, plan, preview_keeping, remarks_on, skipped_span
 from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
 from broker.node.administration.replacing import name_for_replaced, preview
 from broker.node.health.problems import named
@@ -153,10 +153,10 @@ class RestoreRequests:
         image = self._base.image()
         present = image.topics.get(saved.topic.name)
         if present is None:
-            return None, ["the topic does not exist now, so there are no later records to keep"]
+            return None, ["the topic does not exist now, so there are no later records to keep", GONE]
         config = TopicConfig.parse(present.configs, self._base.settings)
-        was_compacted = config.compacted and not TopicConfig.parse(definition.configs, self._base.settings).compacted
-        keeping = await plan(found, saved, image, span, was_compacted, self._member().replaced)
+        is_compacted = TopicConfig.parse(definition.configs, self._base.settings).compacted
+        keeping = await plan(found, saved, image, span, is_compacted, self._member().replaced)
         return keeping, remarks_on(keeping, saved, config, self._base.wall_time_ms() - found.manifest.time_ms)
 
     def _check_possible(self, topic: str, name: str, keep_as: str, keep_later: bool) -> None:

@@ -147,7 +147,7 @@ class ReplacedTopics:
         return topic is not None and topic.being_copied
 
     async def _serve_ends(self, question: tuple[list[bytes], None]) -> list[Ends]:
-        return [_ends_of(self._led(group)) for group in question[0]]
+        return [_with_removals(self._led(group)) for group in question[0]]
 
     async def _serve_read(self, question: tuple[bytes, int]) -> Chunk:
         group, offset = question
@@ -195,6 +195,16 @@ class ReplacedTopics:
 def _ends_of(partition: Partition) -> Ends:
     state = partition.copy_state
     return Ends(partition.log_start_offset, partition.high_watermark, state.phase == PROMOTED, state.ancestors, state.shift)
+
+
+def _with_removals(partition: Partition) -> Ends:
+    """The segments show an earlier compaction, also when `cleanup.policy` has been corrected since. Thinning rewrites them, too."""
+    thinned_end = partition.kept.end_offset
+    rewritten_end = max((one.end_offset for one in partition.group.log.segments() if one.rewritten_ms >= 0), default=0)
+    compacted_end = 0 if thinned_end else rewritten_end
+    if partition.config.compacted:
+        compacted_end = partition.high_watermark
+    return msgspec.structs.replace(_ends_of(partition), compacted_end=compacted_end, thinned_end=thinned_end)
 
 
 def _check_at_rest(partition: Partition) -> None:

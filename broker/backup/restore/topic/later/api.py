@@ -15,13 +15,18 @@ from wal.entry import GroupId
 
 
 class Ends(msgspec.Struct, frozen=True):
-    """The offsets of a partition. `is_copy`: a restore or a mirror has filled it. `ancestors`, `shift`: see `CopyState`."""
+    """The offsets of a partition. `is_copy`: a restore or a mirror has filled it. `ancestors`, `shift`: see `CopyState`.
+
+    Below `compacted_end` compaction may have removed records, and below `thinned_end` retention has removed those that no queue holds.
+    """
 
     start_offset: int
     end_offset: int
     is_copy: bool = False
     ancestors: tuple[tuple[bytes, int], ...] = ()
     shift: int = -1
+    compacted_end: int = 0
+    thinned_end: int = 0
 
 
 class Chunk(msgspec.Struct, frozen=True):

@@ -19,25 +19,25 @@ class CannotKeep(Exception):
         self.hint = hint
 
 
-def seams_of(saved: SavedTopic, present: TopicImage, ends: Sequence[Ends], was_compacted: bool) -> tuple[Seam, ...]:
-    """`was_compacted`: by a setting that the backup does not have. Raises CannotKeep."""
+def seams_of(saved: SavedTopic, present: TopicImage, ends: Sequence[Ends]) -> tuple[Seam, ...]:
+    """Raises CannotKeep."""
     count = len(saved.topic.partitions)
     if len(ends) < count:
         reason = f"{present.name} has {len(ends)} partitions now and had {count}, so the later records of a key are not where its earlier ones are"
-        hint = f"if their order does not matter, run kraft-ctl topic alter {present.name} --partitions {count}, and try again"
+        hint = "stop its producers, leave out --keep-later, and then copy the later records by key, as docs/operations/undo-a-mistake.md shows"
         raise CannotKeep(reason, hint)
-    return tuple(_seam(saved, present, number, one, was_compacted) for number, one in enumerate(ends))
+    return tuple(_seam(saved, present, number, one) for number, one in enumerate(ends))
 
 
-def _seam(saved: SavedTopic, present: TopicImage, number: int, ends: Ends, was_compacted: bool) -> Seam:
+def _seam(saved: SavedTopic, present: TopicImage, number: int, ends: Ends) -> Seam:
     chain = saved.chains.get(number, Chain())
     cut = chain.end_offset
     common_end = min(_common_end(saved, present, number, ends), cut)
     is_original = present.topic_id == saved.topic.topic_id
-    returned_end = min(ends.start_offset, cut) if is_original and not was_compacted else cut
+    returned_end = min(max(ends.start_offset, ends.compacted_end), cut) if is_original else cut
     if returned_end <= chain.log_start_offset:
         returned_end = 0
-    return Seam(cut, max(common_end, ends.start_offset), common_end == cut, returned_end)
+    return Seam(cut, max(common_end, ends.start_offset), common_end == cut, returned_end, min(ends.thinned_end, cut))
 
 
 def _common_end(saved: SavedTopic, present: TopicImage, number: int, ends: Ends) -> int:

@@ -20,8 +20,8 @@ class Joint(NamedTuple):
     seam: Seam
     shift: int
 
-    def returns_to(self, saved_offset: int) -> bool:
-        return saved_offset < self.seam.returned_end
+    def returns_to(self, saved_offset: int, is_queue: bool) -> bool:
+        return saved_offset < max(self.seam.returned_end, 0 if is_queue else self.seam.thinned_end)
 
     def moved(self, offset: int, saved_offset: int) -> int:
         """The place in the restored partition for a position in the replaced one."""
@@ -49,13 +49,13 @@ def carried_over(saved: Sequence[SavedGroup], present: Sequence[SavedGroup], joi
 
 def _committed(then: Committed | None, now: Committed, joint: Joint) -> Committed:
     offset = joint.moved(now.offset, then.offset if then is not None else 0)
-    if then is not None and joint.returns_to(then.offset) and then.offset < offset:
+    if then is not None and joint.returns_to(then.offset, is_queue=False) and then.offset < offset:
         return then
     return now._replace(offset=offset)
 
 
 def _progress(then: Progress | None, now: Progress, joint: Joint) -> Progress:
-    if then is not None and joint.returns_to(then.start_offset):
+    if then is not None and joint.returns_to(then.start_offset, is_queue=True):
         return then
     seam = joint.seam
     earlier_end = min(seam.start_offset, seam.cut_offset) if seam.aligned or then is None else 0

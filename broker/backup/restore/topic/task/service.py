@@ -108,7 +108,7 @@ class TopicRestores:
     async def _return_positions(self, task_id: int, restoration: Restoration, topic: TopicImage) -> None:
         context = self._context
         returning = self._returning.setdefault(task_id, ReturningPositions(restoration, context.requests, self._peers.groups, context.replaced))
-        self.standings.setdefault(task_id, Standing(restoration.offsets))
+        self.standings[task_id] = self.standings.get(task_id, Standing())._replace(done=restoration.offsets)
         try:
             failures = await returning.run(topic)
         except (KafkaError, BackupError, BucketError) as error:
