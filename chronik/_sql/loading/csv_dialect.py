@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -103,7 +103,7 @@ class Dialect:
         return re.sub(f"{re.escape(self.escape)}(.)", known, line, flags=re.DOTALL) if self.escape in line else line
 
 
-def find_dialect(path: str, lines: list[str], options: CsvOptions, declared: str | None) -> Dialect:
+def find_dialect(path: str, lines: list[str], options: CsvOptions, declared: str | None, note: Callable[[str], None]) -> Dialect:
     """`lines`: the first, from the header on. `declared`: the delimiter that the file names. Raises SqlError."""
     first = next((line for line in lines if line.strip()), "")
     quote = '"' if options.quote is None else options.quote
@@ -124,6 +124,10 @@ def find_dialect(path: str, lines: list[str], options: CsvOptions, declared: str
     candidates = [with_delimiter(one) for one in DELIMITERS if one not in (quote, escape)]
     fitting = [one for one in candidates if _makes_a_table(one.sampled_rows(lines), options)]
     fitting = [one for one in fitting if one.has_only_proper_quotes("".join(lines).encode())] or fitting
+    is_misnamed = is_tsv and len(fitting) == 1 and not fitting[0].has_spaces  # with spaces, it may be one column of phrases
+    if is_misnamed:
+        note(f"{path} has no tabs, so it is split at '{fitting[0].delimiter}'. If it has only one column, add the CSV option delimiter=tab")
+        return fitting[0]
     possible = [with_delimiter("\t")] * is_tsv + fitting
     if len(possible) > 1:
         ways = " or ".join("delimiter=" + one.delimiter.replace("\t", "tab") for one in possible)

@@ -52,7 +52,7 @@ class CsvFile:
         declared = _SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
         self._skipped_lines = max(self._skipped_lines, bool(declared))
         lines = lines[self._skipped_lines :]
-        self.dialect: Dialect = find_dialect(path, lines, options, declared[1] if declared else None)
+        self.dialect: Dialect = find_dialect(path, lines, options, declared[1] if declared else None, note)
         with self._open(self._skipped_lines) as rest:
             rows = ((line, list(map(_trimmed, cells))) for line, cells in self.dialect.rows(path, rest, self._skipped_lines))
             head = list(islice(filter(_has_values, rows), HEAD_ROWS))

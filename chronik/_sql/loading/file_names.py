@@ -59,7 +59,7 @@ def _maybe_file(name: Name, statement: bytes) -> FileName | None:
     if not (matches or is_remote or (is_string and has_ending)):
         return None
     is_other_format = not has_ending and matches == [name.text] and os.path.isfile(name.text)
-    selection = Selection([name.text], has_numbers_in_folders=True)
+    selection = Selection([name.text], has_types_in_folders=True)
     return FileName(name.start, name.end, alias, None if is_remote or is_other_format else selection)
 
 
@@ -103,7 +103,7 @@ def _maybe_selection(found: Format, arguments: list[str], evaluate: Evaluate) ->
     has_plain_switches = all(isinstance(options.get(name, True), int) for name in _SWITCHES)
     if None in named or not has_plain_switches or not patterns or not all(map(_is_local, patterns)):
         return None
-    return _with_options(Selection(patterns, found, has_numbers_in_folders=True), options)
+    return _with_options(Selection(patterns, found, has_types_in_folders=True, has_times=found != "Parquet"), options)
 
 
 def _is_local(pattern: object) -> bool:
@@ -121,7 +121,7 @@ def _with_options(selection: Selection, options: Mapping[str, Any]) -> Selection
         selection,
         path_column=path_column if isinstance(path_column, str) else "filename" if path_column else None,
         has_folder_columns=bool(rest.pop("hive_partitioning", True)),
-        has_numbers_in_folders=bool(rest.pop("hive_types_autocast", True)),
+        has_types_in_folders=bool(rest.pop("hive_types_autocast", True)),
     )
     if selection.format == "JSON" and rest.get("format") in ("auto", "array", "newline_delimited", "nd"):
         del rest["format"]

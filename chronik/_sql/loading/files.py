@@ -18,6 +18,7 @@ import pyarrow as pa
 from chronik._sql.errors import SqlError
 from chronik._sql.loading.csv_files import csv_rows
 from chronik._sql.loading.csv_options import CsvOptions
+from chronik._sql.loading.iso_times import with_times
 from chronik._sql.loading.json_files import json_rows
 from chronik._sql.loading.parquet_files import parquet_rows
 from chronik._sql.loading.paths import Format, folder_values, format_of, paths_of
@@ -31,7 +32,8 @@ class Selection:
     """Files that make one table.
 
     `format`: None if their names say it. `csv`: options beyond those of the load. `path_column`: a column for the path of each row's file.
-    `has_folder_columns`: folders such as year=2026 are columns. `has_numbers_in_folders`: such a column may have integers, and not only text.
+    `has_folder_columns`: folders such as year=2026 are columns. `has_types_in_folders`: such a column may have integers or dates, and not only text.
+    `has_times`: texts in ISO 8601 are dates and times in the query.
     """
 
     patterns: Sequence[str]
@@ -39,7 +41,8 @@ class Selection:
     csv: Mapping[str, object] = field(default_factory=dict)
     path_column: str | None = None
     has_folder_columns: bool = True
-    has_numbers_in_folders: bool = False
+    has_types_in_folders: bool = False
+    has_times: bool = False
 
 
 class Files:
@@ -97,8 +100,15 @@ class Files:
     def _rows(self, paths: list[str], found: Format, selection: Selection) -> Rows:
         if found == "CSV":
             self._has_unused_options = False
-            return csv_rows(paths, CsvOptions.of({**self._csv, **selection.csv}), self._reading)
+            return csv_rows(paths, self._options_of(selection), self._reading)
         return json_rows(paths, self._reading) if found == "JSON" else parquet_rows(paths, self._reading)
+
+    def _options_of(self, selection: Selection) -> CsvOptions:
+        return CsvOptions.of({**self._csv, **selection.csv})
+
+    def stays_text(self, selection: Selection, column: str) -> bool:
+        """Whether the user has asked for that."""
+        return selection.format == "CSV" and not self._options_of(selection).text.isdisjoint((column, "*"))
 
     def _from_paths(self, paths: list[str], found: Format, selection: Selection, taken: Collection[str]) -> dict[str, pa.Array]:
         """Further columns, with a value for each file. The folders above a CSV or JSON file are often no part of the data."""
@@ -109,10 +119,9 @@ class Files:
             is_above = len(set(texts)) == 1 and all(f"{name}={texts[0]}" in pattern for pattern in selection.patterns)
             if is_above and found != "Parquet":
                 self.note(f"{paths[0]} is in a folder {name}=…, but the rows get no column {name}; for that, name the folder above it")
-            elif selection.has_numbers_in_folders and all(one is None or _is_integer(one) for one in texts):
-                added[name] = pa.array(texts, pa.string()).cast(pa.int64())
             else:
-                added[name] = pa.array(texts, pa.string())
+                column = pa.array(texts, pa.string())
+                added[name] = _typed_folders(column) if selection.has_types_in_folders else column
         if selection.path_column in (*taken, *added):
             raise SqlError("query", f"{paths[0]} has a column {selection.path_column} already; choose another name with filename='NAME'")
         return added if selection.path_column is None else added | {selection.path_column: pa.array(paths, pa.string())}
@@ -130,6 +139,13 @@ class Files:
         except OSError as error:
             raise SqlError("failed", f"the rows cannot be copied into the temporary directory ({error}); name another in TMPDIR") from None
         return pa.ipc.open_stream(pa.memory_map(path)).read_all()
+
+
+def _typed_folders(texts: pa.Array) -> pa.Array:
+    """Only as types that are written as the same texts again."""
+    if all(map(_is_integer, texts.drop_null().to_pylist())):
+        return texts.cast(pa.int64())
+    return texts.cast(pa.date32()) if with_times(texts.type, [texts]) == pa.date32() else texts
 
 
 def _is_integer(text: str) -> bool:

@@ -15,6 +15,7 @@ from chronik._sql.errors import SqlError
 from chronik._sql.loading.file_names import FileName, file_names, unchecked
 from chronik._sql.loading.files import Files, Selection
 from chronik._sql.loading.inputs import Input, of_copy, of_relation
+from chronik._sql.loading.iso_times import with_times
 from chronik._sql.loading.json_text import as_json, leaf_types, plain_texts
 from chronik._sql.names import selects_whole_rows, split_statements
 from chronik._sql.types import DIGITS_MAX, JSON, renamed_fields, sql_names
@@ -94,9 +95,26 @@ class Query:
 
         folder = f"file {next(self._numbers)}"
         view = '"memory"."{}"."{}"'.format(folder, name.alias.replace('"', '""'))
-        self._engine.add_table(f"rows of {folder}", self._files.store(schema, converted()))
-        self._engine.connection.execute(f'create schema "memory"."{folder}"; create view {view} as from "rows of {folder}"')
+        rows = self._files.store(schema, converted())
+        self._engine.add_table(f"rows of {folder}", rows)
+        columns = ", ".join(self._columns_with_times(rows, selection)) if selection.has_times else "*"
+        self._engine.connection.execute(f'create schema "memory"."{folder}"; create view {view} as select {columns} from "rows of {folder}"')
         return view
+
+    def _columns_with_times(self, rows: pa.Table, selection: Selection) -> Iterator[str]:
+        """An expression for each column."""
+        for name, column in zip(rows.schema.names, rows.columns, strict=True):
+            quoted = '"' + name.replace('"', '""') + '"'
+            own_name = self._renamed.get(name, name)
+            kind = column.type if self._files.stays_text(selection, own_name) else with_times(column.type, column.chunks)
+            if kind == column.type:
+                yield quoted
+                continue
+            if any(types.is_timestamp(leaf) or types.is_time(leaf) for leaf in leaf_types(kind)):
+                change = "which are written with microseconds, and in UTC if they have a zone"
+                self._files.note(f"column {own_name} has times, {change}. To keep their texts, write from 'FILE'")
+            (in_sql,) = self._engine.connection.from_arrow(pa.table({"column": pa.nulls(0, kind)})).types
+            yield f"{quoted}::{in_sql} as {quoted}"
 
 
 def _type_in_sql(kind: pa.DataType) -> pa.DataType:

@@ -38,7 +38,7 @@ class Loader:
         Path(name).write_bytes(content.encode())
         return self(name, key, **options)
 
-    def query(self, text, key=(), **options):
+    def query(self, text, /, key=(), **options):
         engine = MemorySource().engine()
         with engine.running():
             return self._values(lambda files: Query(engine, files).rows(text, key, may_copy=True), key, options)
@@ -250,6 +250,43 @@ def test_a_comma_in_a_name_is_no_delimiter(load):
     )
     with pytest.raises(SqlError, match="delimiter=tab or delimiter=,"):
         load.csv("city, state\nAustin, TX\n", "a.tsv")
+
+
+def test_a_tsv_file_without_tabs_is_split_with_a_warning(load):
+    assert load.csv("id,name\n1,Ada\n", "a.tsv") == [{"id": 1, "name": "Ada"}]
+    assert load.said.startswith("a.tsv has no tabs, so it is split at ','")
+
+
+@pytest.mark.parametrize(
+    ("text", "kind", "stored"),
+    [
+        ("9999-12-31", "DATE", "9999-12-31"),
+        ("2026-01-02 10:00", "TIMESTAMP", "2026-01-02T10:00:00.000000"),
+        ("0001-01-02T10:00:00.5", "TIMESTAMP", "0001-01-02T10:00:00.500000"),
+        ("2026-01-02T10:00:00+02:00", "TIMESTAMP WITH TIME ZONE", "2026-01-02T08:00:00.000000Z"),
+        ("2026-01-02 10:00:00-0230", "TIMESTAMP WITH TIME ZONE", "2026-01-02T12:30:00.000000Z"),
+        ("10:00:01", "TIME", "10:00:01.000000"),
+        *((text, "VARCHAR", text) for text in ("01/02/2026", "0000-00-00", "2026-02-30", "25:00", "2026-01-02T10:00:00.123456789")),
+    ],
+)
+def test_read_csv_and_read_json_give_iso_times_their_types(load, text, kind, stored):
+    Path("a.csv").write_text(f"id,t\n1,{text}\n2,\n")
+    Path("a.jsonl").write_text(f'{{"a b": [{{"t": "{text}", "any": null}}]}}\n{{}}\n')
+    for table in ("read_csv('a.csv')", """(select "a b"[1].t as t from read_json('a.jsonl'))"""):
+        assert load.query(f"select t, typeof(t) as kind from {table}") == [{"t": stored, "kind": kind}, {"t": None, "kind": kind}]
+        assert ("has times" in load.said) == (stored != text)
+    for query, options in (("'a.csv'", {}), ("read_csv('a.csv', all_varchar = true)", {}), ("read_csv('a.csv')", {"text": "t"})):
+        assert load.query(f"from {query}", **options)[0]["t"] == text
+
+
+def test_one_other_text_keeps_a_column_of_dates_as_it_is(load):
+    Path("a.csv").write_text("id,day\n" + "1,2026-01-02\n" * 30_000 + "2,soon\n")
+    assert load.query("select max(day) as day from read_csv('a.csv')") == [{"day": "soon"}]
+
+
+def test_a_folder_with_a_date_is_a_date_in_a_query(load):
+    parquet("sales/day=2026-01-02/1.parquet", {"id": [1]})
+    assert load.query("select day, year(day) as year from 'sales/*/*.parquet'") == [{"day": "2026-01-02", "year": 2026}]
 
 
 @pytest.mark.parametrize(
