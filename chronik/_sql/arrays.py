@@ -344,5 +344,7 @@ _TYPE_NAMES = {
 def type_name(column: pa.DataType) -> str:
     if types.is_decimal(column):
         return f"DECIMAL({column.precision},{column.scale})"
+    if types.is_timestamp(column) and column.tz:
+        return "TIMESTAMPTZ"
     name = str(column)
     return _TYPE_NAMES.get(name) or re.split(r"[^a-z]", name)[0].upper()

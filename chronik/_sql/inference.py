@@ -50,7 +50,7 @@ class Inference:
         self._part = part
         self._shape = Shape()
         self._times = FarTimes()
-        self._meaning = Meaning()
+        self.meaning = Meaning()
         self._seen: dict[Writer, None] = {}
         self._count = 0
         self._framed = 0
@@ -77,7 +77,7 @@ class Inference:
 
     def add(self, records: Records) -> None:
         if self._part == "value":
-            self._meaning.declare_from_headers(records)
+            self.meaning.declare_from_headers(records)
         for framed in split_by_schema(records, self._part):
             self._count += len(framed.indexes)
             self.is_utf8 = self.is_utf8 and is_utf8(b"\n".join([framed.schema_id, *framed.bodies]))
@@ -119,7 +119,7 @@ class Inference:
                 self._times.add(group.values, group.writer.type)
             if group.writer is PLAIN_JSON:
                 self._add_examples(group.values)
-            self._meaning.add(group.values, group.writer.type)
+            self.meaning.add(group.values, group.writer.type)
         if framed.schema_id and problems:
             self._failure = self._failure or next(iter(problems.values())).removeprefix(": ")
         self._decoded += count
@@ -128,12 +128,12 @@ class Inference:
     def _add_examples(self, values: list[Any]) -> None:
         for example, meanings in connect_json.examples(values):
             self._shape.add([example])
-            self._meaning.declare(meanings)
+            self.meaning.declare(meanings)
 
     def _declare_meanings(self, writer: Writer) -> None:
         """Only of schemas whose records were seen, because these can refute them."""
         if isinstance(writer, AvroSchema | JsonSchema) and self._part == "value":
-            self._meaning.declare(writer.meanings())
+            self.meaning.declare(writer.meanings())
 
     def form(self) -> Form:
         is_enough = self._decoded == self._count if self._part == "key" else 2 * self._decoded >= self._count
@@ -178,7 +178,7 @@ class Inference:
                 writer.declare(self._shape)
         types = [writer.type for writer in writers if not isinstance(writer, JsonSchema)]
         unified = reduce(unify, [*types, _in_order_of(declared.type(), self._shape.type())], NULL)
-        return self._meaning.typed(self._times.widened(unified))
+        return self.meaning.typed(self._times.widened(unified))
 
 
 def _in_order_of(declared: pa.DataType, inferred: pa.DataType) -> pa.DataType:

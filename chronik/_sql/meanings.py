@@ -5,7 +5,7 @@ A declaration counts only if all values of the sample bear it out. Otherwise the
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any
 
@@ -83,6 +83,13 @@ class Meaning:
         if types.is_struct(inferred) and self._fields:
             return pa.struct({field.name: self._of_field(field) for field in inferred})
         return inferred
+
+    def typed_paths(self, path: Path = ()) -> Iterator[Path]:
+        """The places whose declaration holds."""
+        if self._candidates():
+            yield path
+        for name, field in self._fields.items():
+            yield from field.typed_paths((*path, name))
 
     def _of_field(self, field: pa.Field) -> pa.DataType:
         meaning = self._fields.get(field.name) or self._fields.get(ANY_NAME)

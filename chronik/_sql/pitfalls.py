@@ -15,9 +15,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
+from chronik._formats.text_types import ANY_NAME
+from chronik._sql.arrays import type_name
 from chronik._sql.json_values import Literal, is_double, number_of
 from chronik._sql.names import Mention
 from chronik._sql.table import Table
+from chronik._sql.texts import is_read_from_text
 from chronik._sql.types import JSON
 
 
@@ -72,7 +75,24 @@ class Pitfalls:
     def hints(self) -> list[str]:
         """For a query that has failed, maybe before any scan."""
         places = [place for field in self._table.schema for place in _places((field.name,), field.type)]
-        return [self._about_json(place.path) for place in places if place.type == JSON and self._may_be_misused(place.path, is_whole_row=True)]
+        misused = [place.path for place in places if place.type == JSON and self._may_be_misused(place.path, is_whole_row=True)]
+        typed = [place for place in places if self._of(place.path[-1]) and self._is_typed_text(place)]
+        return [*map(self._about_json, misused), *map(self._about_typed_text, typed)]
+
+    def _path_in_data(self, path: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(self._table.renamed.get(path[:length], name) for length, name in enumerate(path, 1))
+
+    def _is_typed_text(self, place: Place) -> bool:
+        path = self._path_in_data(place.path)
+        alike = (one for one in self._table.typed_texts if len(one) == len(path))
+        return is_read_from_text(place.type) and any(all(name in (own, ANY_NAME) for name, own in zip(one, path, strict=True)) for one in alike)
+
+    def _about_typed_text(self, place: Place) -> str:
+        name = ".".join(self._path_in_data(place.path))
+        return (
+            f"{name} of {self._table.name} has the type {type_name(place.type)}, as its records declare. "
+            f"To use it as text, add --type {name}=varchar, or types={{'{name}': 'varchar'}} in Python"
+        )
 
     def _of(self, name: str) -> list[Mention]:
         return [one for one in self._mentions if one.text.lower() == name.lower()]

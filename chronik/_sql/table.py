@@ -73,6 +73,8 @@ class Table:
         value = values.form()
         forms = keys.form(), replace(value, type=hinted(value.type if has_uuids else without_uuids(value.type), hints))
         self.hinted_paths = hints.keys() & set(paths_of(value.type)) if hints else set()
+        self.typed_texts = [path for path in values.meaning.typed_paths() if ".".join(path) not in hints]
+        """The fields that are texts in the records, and have their declared types here."""
         self.is_json = values.is_json
         self.is_undecided = not values.has_values and not value.is_decoded
         """No record has said yet which columns the topic has."""

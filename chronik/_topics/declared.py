@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import typing
 from collections.abc import Iterable, Iterator, Mapping
-from datetime import datetime
+from datetime import date, datetime
 from functools import cached_property
 from types import GenericAlias, UnionType
 from typing import Annotated, Any, Literal, get_args, get_origin
@@ -74,10 +74,13 @@ def _alternatives(annotation: Any) -> Iterator[Any]:
         inner = [str, int, float, GenericAlias(dict, (str, annotation))]
     elif _is_pydantics(annotation, "Datetime"):
         inner = [datetime]
+    elif _is_pydantics(annotation, "Date"):
+        inner = [date]
     elif hasattr(annotation, "__supertype__"):
         inner = [annotation.__supertype__]
     elif hasattr(annotation, "__value__"):
-        inner = [annotation.__value__]
+        arguments = dict(zip(getattr(origin, "__type_params__", ()), get_args(annotation), strict=False))
+        inner = [_substituted(annotation.__value__, arguments)]
     elif getattr(annotation, "__pydantic_root_model__", False):
         inner = _fields(annotation).values()
     else:
@@ -95,7 +98,8 @@ def _inside(annotation: Any, fields: dict[str, Any], name: str | None) -> Iterab
         return [one for key, one in fields.items() if name in (key, None)]
     if _class_of(annotation) in (Any, object, dict, list) and not get_args(annotation):
         return [Any]
-    return get_args(annotation)[-1:] if issubclass(_class_of(annotation), Mapping) else get_args(annotation)
+    items = [one for one in get_args(annotation) if one is not Ellipsis]
+    return items[-1:] if issubclass(_class_of(annotation), Mapping) else items
 
 
 def _fields(annotation: Any) -> dict[str, Any]:

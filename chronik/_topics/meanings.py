@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
+from functools import cache
 from itertools import islice
 from types import NoneType
+from typing import Any
 from uuid import UUID
+
+from msgspec import UnsetType
 
 from chronik._formats.text_types import ANY_NAME, Path, write_types
 from chronik._topics.declared import Declared
@@ -20,14 +25,17 @@ _PLACES_MAX = 5000
 _MEANINGS = {Decimal: "decimal", datetime: "timestamp", date: "date", time: "time", UUID: "uuid"}
 
 
-def types_header(root: Declared) -> bytes:
-    """The content of the header; empty if the type has no such fields."""
-    return write_types(islice(_typed_fields(root), FIELDS_MAX))
+def types_header(kind: Any) -> bytes:
+    """The content of the header; empty if the type has no such fields. Never fails, because a send does not need it."""
+    with suppress(Exception):
+        return write_types(islice(_typed_fields(Declared([kind])), FIELDS_MAX))
+    return b""
 
 
 def _typed_fields(root: Declared) -> Iterator[tuple[Path, str]]:
     """Goes through the type level by level. A type inside itself is left out."""
     waiting: deque[tuple[Path, Declared, tuple[Declared, ...]]] = deque([((), root, ())])
+    parts = cache(_parts)
     for _ in range(_PLACES_MAX):
         if not waiting:
             return
@@ -36,19 +44,20 @@ def _typed_fields(root: Declared) -> Iterator[tuple[Path, str]]:
         if meaning is not None and path:
             yield path, meaning
         elif declared not in around:
-            waiting += [((*path, *step), inner, (*around, declared)) for step, inner in _parts(declared)]
+            waiting += [((*path, *step), inner, (*around, declared)) for step, inner in parts(declared)]
 
 
 def _meaning(declared: Declared) -> str | None:
     """None unless all values of the place have the same."""
-    found = {_MEANINGS.get(kind) for kind in declared.classes if kind is not NoneType}
+    found = {_MEANINGS.get(kind) for kind in declared.classes if kind not in (NoneType, UnsetType)}
     return found.pop() if len(found) == 1 else None
 
 
 def _parts(declared: Declared) -> list[tuple[Path, Declared]]:
-    names = declared.field_names()
-    if names:
-        return [((name,), declared.inside(name)) for name in names]
-    if declared.has(Mapping):
-        return [((ANY_NAME,), declared.inside(None))]
-    return [((), declared.inside(None))]
+    """Annotations are the user's code, and may raise anything. The parts of such a class stay without types."""
+    with suppress(Exception):
+        names = declared.field_names()
+        if names:
+            return [((name,), declared.inside(name)) for name in names]
+        return [((ANY_NAME,) if declared.has(Mapping) else (), declared.inside(None))]
+    return []

@@ -60,7 +60,7 @@ class Values:
     @cached_property
     def type_headers(self) -> tuple[tuple[str, bytes], ...]:
         """What each record says about its fields. Most types need no header."""
-        content = b"" if self._is_verbatim else types_header(self._declared)
+        content = b"" if self._is_verbatim else types_header(self._kind)
         return ((TYPES_HEADER, content),) if content else ()
 
     def check_type(self) -> None:

@@ -40,7 +40,7 @@ def test_logical_types_of_avro(source):
     rest = date(1970, 1, 2), time(0, 0, 0, 5000), "1970-01-01 00:00:01.000000001+00"
     assert source.rows('select price, day, clock, exact::text, "at", _error from t') == [
         (Decimal(usual["price"]), *rest, datetime(1970, 1, 1, 0, 0, 1, 500_000, UTC), None),
-        (Decimal(usual["price"]), *rest, None, "value.at: 9223372036854775807 does not fit the type TIMESTAMP"),
+        (Decimal(usual["price"]), *rest, None, "value.at: 9223372036854775807 does not fit the type TIMESTAMPTZ"),
     ]
 
 

@@ -4,13 +4,14 @@ import random
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
-from typing import Any, TypedDict
+from typing import Any, TypedDict, TypeVar
 from uuid import UUID
 
 import msgspec
 import pyarrow as pa
 import pydantic
 import pytest
+from typing_extensions import TypeAliasType
 
 import chronik
 from chronik._formats.text_types import read_types, write_types
@@ -85,6 +86,38 @@ def test_typed_columns_can_be_filtered(source, condition):
     value = {"id": str(ID), "amount": "2.40", "day": "2026-03-01"}
     source.produce("t", value, key=str(ID).encode(), headers=Values("t", Order, has_schema=False).type_headers)
     assert source.rows(f"select count(*), max(amount::decimal(12, 2)) from t where {condition}") == [(1, Decimal("2.40"))]
+
+
+@pytest.mark.parametrize(
+    ("condition", "field"),
+    [("id like '22%'", "id"), ("id != 'guest'", "id"), ("day >= '2026-03'", "day"), ("left(lines[1].price, 1) = '7'", "lines.price")],
+)
+def test_a_query_that_needs_the_text_names_the_remedy(source, condition, field):
+    send(source, Order, Order(ID, None, MOMENT, MOMENT.date(), time(9), [{"price": Decimal(7), "note": ""}], {}, "1"))
+    query = f"select count(*) from t where {condition}"
+    with pytest.raises(SqlError, match=f"--type {field}=varchar"):
+        source.rows(query)
+    assert source.rows(query, types={field: "varchar"}) == [(1,)]
+
+
+def test_tuples_aliases_and_fields_that_may_be_unset():
+    item = TypeVar("item")
+    many = TypeAliasType("many", list[item], type_params=(item,))
+    fields = [("a", tuple[Decimal, ...]), ("b", many[UUID]), ("c", date | msgspec.UnsetType), ("d", pydantic.PastDate), ("e", tuple[str, date])]
+    kind = msgspec.defstruct("Event", fields)
+    assert Values("t", kind, has_schema=False).type_headers == (("chronik.types", b"c=date,d=date,a=decimal,b=uuid"),)
+
+
+class Endless(pydantic.RootModel):
+    root: "int | Endless"
+
+
+@pytest.mark.parametrize("annotation", ["random.Missing", "free text", "Missing"])
+def test_a_type_that_cannot_be_examined_fails_no_send(annotation):
+    foreign = type("Foreign", (), {"__annotations__": {"inner": annotation}, "__module__": __name__})
+    kind = msgspec.defstruct("Event", [("foreign", foreign), ("day", date)])
+    assert Values("t", kind, has_schema=False).type_headers == (("chronik.types", b"day=date"),)
+    assert Values("t", Endless, has_schema=False).type_headers == ()
 
 
 def test_pydantic_and_unions_of_structs(source):
