@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from typing import Any, NamedTuple
 
 from chronik._command.hints import as_typed
-from chronik._kafka.client.administration import groups
+from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.retries import Backoff
@@ -32,6 +32,9 @@ from cli.progress import progress_bar
 from cli.terminal import shown
 
 _REBUILD_ADVICE = "For columns that hold such records, run the export once with --rebuild"
+_TRUNCATE_ADVICE = "Export to a new table, with --since at the time of the truncate"
+_ASSUMED_SETTINGS = {"cleanup.policy": "compact", "delete.retention.ms": "86400000"}
+"""Of a topic whose settings the user may not read."""
 _GAP_ADVICE = "Export to a new table, or go on in this one with --skip-gap"
 
 
@@ -91,7 +94,8 @@ class _Runner:
         self._link = link
         self._plan = plan
         self._lake = Lake(plan.uri, plan.storage, plan.topic, plan.is_upsert, plan.by_day)
-        self._export = Export(link, plan.topic, self._lake, _warn, self._on_commit, plan.since_ms, plan.skips_gap, parse_hints(plan.types))
+        hints = parse_hints(plan.types)
+        self._export = Export(link, plan.topic, self._lake, _warn, self._on_commit, plan.since_ms, plan.skips_gap, hints, self._on_holes)
         self._total = Tally()
         self._show_progress: Callable[[int, int], None] | None = None
         self._is_lag_failing = False
@@ -152,6 +156,8 @@ class _Runner:
             _warn(f"{counted(tally.misfits, 'record')} did not fit, and the table has _error and _raw. {first}. {_REBUILD_ADVICE}")
         if tally.unsplit:
             _warn(f"the table began with text, so the fields of {counted(tally.unsplit, 'record')} are all in _value. {_REBUILD_ADVICE}")
+        if tally.truncates:
+            _warn(f"Debezium reports that its table was truncated, but {self._plan.uri} keeps the earlier rows. {_TRUNCATE_ADVICE}")
         if tally.keyless:
             _warn(f"{counted(tally.keyless, 'record')} had no key. They count as one key, so the table keeps only the newest")
         if tally.rows and self._plan.interval_s is not None:
@@ -163,6 +169,18 @@ class _Runner:
             self._show_progress(done, total)
         if done < total:
             self._publish_lag()
+
+    def _on_holes(self, exported_ms: int) -> None:
+        try:
+            settings = {one["name"]: one["value"] for one in topics.settings(self._client, "topic", self._plan.topic)}
+        except ClientError:
+            settings = _ASSUMED_SETTINGS
+        has_paused_too_long = 1000 * time.time() - exported_ms > int(settings["delete.retention.ms"])
+        if has_paused_too_long and "compact" in settings["cleanup.policy"]:
+            _warn(
+                f"the export has paused for longer than delete.retention.ms of {self._plan.topic}, so compaction may have removed tombstones, "
+                "and the table may keep deleted keys. Export to a new table"
+            )
 
     def _group(self) -> str | None:
         """Two tables of one topic have different groups."""

@@ -304,6 +304,25 @@ def test_a_missing_registry_writes_no_row_and_a_refused_group_only_warns(node):
     assert sorted(row["n"] for row in target.by_polars()) == [0, 1]
 
 
+@pytest.mark.parametrize(
+    ("policy", "retention_ms", "is_warned"), [("compact", 0, True), ("compact", 86_400_000, False), ("delete", 0, False)], ids=str
+)
+def test_an_upsert_warns_if_it_may_have_missed_tombstones(node, policy, retention_ms, is_warned):
+    """A transaction's marker leaves an offset without a record, as compaction does."""
+    target = Target(f"paused-{policy}-{retention_ms}", flags=["--upsert"])
+    node.create_topic(target.name, 1, config={"cleanup.policy": policy, "delete.retention.ms": str(retention_ms)})
+    node.produce(target.name, '{"n": 1}', key="a")
+    assert "warning" not in target.export(node).stderr
+    producer = Producer({**node.confluent_config(), "transactional.id": target.name})
+    producer.init_transactions(WAIT_S)
+    for key in ("b", "c"):  # the second begins when the first has its marker
+        producer.begin_transaction()
+        producer.produce(target.name, '{"n": 2}', key=key)
+        producer.commit_transaction(WAIT_S)
+    done = target.export(node, "--rebuild")
+    assert (done.returncode, "may keep deleted keys" in done.stderr) == (0, is_warned)
+
+
 def test_the_recipe_for_iceberg_appends_each_record_once(node, monkeypatch):
     catalogs = pytest.importorskip("pyiceberg.catalog")
     exceptions = pytest.importorskip("pyiceberg.exceptions")

@@ -29,6 +29,8 @@ _SETTINGS = {"delta.checkpointInterval": "10", "delta.logRetentionDuration": "in
 """Of a new table. Each commit replays the log since the last checkpoint, and in a directory it lists the whole log."""
 _GENERATED = b"delta.generationExpression"
 _ESCAPE = re.compile(r"%[0-9a-fA-F]{2}")
+_COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+_COMMITS_SEARCHED = 20
 _SAME_ROW = "t._partition = s._partition and t._offset = s._offset and (t._key is not distinct from s._key)"
 _KEEP_LOG = PostCommitHookProperties(cleanup_expired_logs=False)
 """The commit that merges files cleans it up."""
@@ -113,6 +115,14 @@ class Lake:
             raise SqlError("query", f"{self.uri} has rows that no export of {topic} has written; name a new or an empty table")
         if self.is_upsert and self.is_append_only:
             raise SqlError("query", f"{self.uri} has the property delta.appendOnly, so --upsert cannot replace its rows; unset it")
+
+    def exported_ms(self) -> int:
+        """When the position last moved; 0 if that is unknown. A table that is written again keeps its position."""
+        assert self._table is not None
+        with self._storing("read"):
+            commits = self._table.history(_COMMITS_SEARCHED)
+        rounds = (one for one in commits if "chronik.position" in one and one.get("operationParameters", {}).get("mode") != "Overwrite")
+        return max((int(one["timestamp"]) for one in rounds), default=0)
 
     def scan(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
         """Those of these columns that the table has, in this order."""
@@ -257,7 +267,7 @@ class Lake:
         except Exception as error:  # noqa: BLE001 - deltalake also raises plain Exceptions
             if isinstance(error, CommitFailedError) and self._has_newer_version():
                 raise OvertakenError from None
-            raise StorageError("failed", f"cannot {action} {self.uri}: {' '.join(str(error).split())}") from None
+            raise StorageError("failed", f"cannot {action} {self.uri}: {' '.join(_COLOUR.sub('', str(error)).split())}") from None
 
     def _has_newer_version(self) -> bool:
         try:

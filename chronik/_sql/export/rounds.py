@@ -27,7 +27,8 @@ class Export:
 
     `since_ms`: where a table without a position begins. `skips_gap`: the first round may pass a gap, of which `warn` gets the text.
 
-    `on_commit` is called after each commit of rows.
+    `on_commit` is called after each commit of rows. `on_holes` is called before that of an upsert which has passed offsets without a record,
+    with the time of the round before. Compaction may have removed tombstones there.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class Export:
         since_ms: int | None = None,
         skips_gap: bool = False,
         hints: Hints | None = None,
+        on_holes: Callable[[int], None] = lambda _: None,
     ) -> None:
         self.tally = Tally()
         self._link = link
@@ -47,6 +49,7 @@ class Export:
         self._lake = lake
         self._warn = warn
         self._on_commit = on_commit
+        self._on_holes = on_holes
         self._window = Window(since_ms)
         self._skips_gap = skips_gap
         self._hints = hints or {}
@@ -154,6 +157,9 @@ class Export:
                     self._commit(writing, position)
                 writing.add(records)
                 position = position.past(last_offsets(records.partitions, records.offsets))
+            has_holes = writing.rows < sum(map(len, spans.values()))
+            if has_holes and self._lake.is_upsert and self._lake.position is not None:
+                self._on_holes(self._lake.exported_ms())
             self._commit(writing, end)
         self._has_just_committed = True
 

@@ -103,20 +103,32 @@ def _numbered(new: Spool, schema: pa.Schema) -> Iterator[pa.RecordBatch]:
 
 
 def are_deletes(batch: pa.RecordBatch) -> pa.Array:
-    """Tombstones, and the deletes of Debezium. JSON with a schema has the event in `payload`."""
-    events = [dict(zip(batch.schema.names, batch.columns, strict=True))]
-    if {"schema", "payload"} <= set(batch.schema.names) and pa.types.is_struct(batch["payload"].type):
-        events.append(dict(zip(batch["payload"].type.names, batch["payload"].flatten(), strict=True)))
+    """Tombstones, and the deletes of Debezium."""
     found = batch["_tombstone"]
-    for deletes in (one for event in events for one in _debezium_deletes(event)):
+    for deletes in (one for event in _events(batch) for one in _debezium_deletes(event)):
         found = pc.or_(found, deletes.fill_null(False))
     return found
 
 
+def count_truncates(batch: pa.RecordBatch) -> int:
+    """Those of Debezium. They cannot be applied, because they have no place among the records of other partitions."""
+    return sum(pc.equal(event["op"], "t").true_count for event in _events(batch) if _is_envelope(event))
+
+
+def _events(batch: pa.RecordBatch) -> Iterator[dict[str, pa.Array]]:
+    """The fields that may be those of Debezium's events. JSON with a schema has them in `payload`."""
+    yield dict(zip(batch.schema.names, batch.columns, strict=True))
+    if {"schema", "payload"} <= set(batch.schema.names) and pa.types.is_struct(batch["payload"].type):
+        yield dict(zip(batch["payload"].type.names, batch["payload"].flatten(), strict=True))
+
+
+def _is_envelope(event: dict[str, pa.Array]) -> bool:
+    return "op" in event and event["op"].type == pa.string() and bool({"before", "after"} & event.keys())
+
+
 def _debezium_deletes(event: dict[str, pa.Array]) -> Iterator[pa.Array]:
     """An event has `op`, `before` and `after`. Its flattened form has `__deleted`."""
-    is_envelope = "op" in event and event["op"].type == pa.string() and bool({"before", "after"} & event.keys())
-    if is_envelope:
+    if _is_envelope(event):
         is_delete = pc.equal(event["op"], "d")
         yield pc.and_(is_delete, event["after"].is_null()) if "after" in event else is_delete
     if "__deleted" in event and event["__deleted"].type in (pa.string(), pa.bool_()):

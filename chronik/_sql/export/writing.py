@@ -33,6 +33,7 @@ class Tally:
     first_misfit: str = ""
     keyless: int = 0
     unsplit: int = 0
+    truncates: int = 0
 
     def add(self, other: Tally) -> None:
         self.rows += other.rows
@@ -40,6 +41,7 @@ class Tally:
         self.first_misfit = self.first_misfit or other.first_misfit
         self.keyless += other.keyless
         self.unsplit += other.unsplit
+        self.truncates += other.truncates
 
 
 class Writing:
@@ -68,6 +70,10 @@ class Writing:
         return self._spool.size_bytes
 
     @property
+    def rows(self) -> int:
+        return self._tally.rows
+
+    @property
     def lacks_columns(self) -> bool:
         schema = self._converter.schema
         return not content_of(schema) or not set(layout.OWN_NAMES) <= set(schema.names)
@@ -92,6 +98,7 @@ class Writing:
         if self._lake.is_upsert:
             _check_keys(rows)
             tally.keyless = rows.batch["_key"].null_count
+            tally.truncates = upserts.count_truncates(rows.batch)
         self._spool.add(rows.batch)
         self._tally.add(tally)
 

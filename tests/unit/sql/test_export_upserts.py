@@ -84,6 +84,14 @@ def test_a_delete_of_debezium_removes_the_row_without_a_tombstone(keyed, form):
     assert keyed.rows("_offset", "_error") == [(2, None), (4, None)]
 
 
+def test_a_truncate_of_debezium_is_counted(keyed):
+    put(keyed, "a", {"op": "c", "after": {"id": 1}})
+    put(keyed, None, {"op": "t", "after": None})
+    export = keyed.exporter()
+    export.catch_up()
+    assert export.tally.truncates == 1
+
+
 def test_a_field_op_of_other_records_deletes_nothing(keyed):
     put(keyed, "a", {"op": "d"})
     keyed.export()
