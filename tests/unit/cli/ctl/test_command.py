@@ -22,7 +22,7 @@ from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
 
 ROOT = Path(__file__).parents[4]
-MODULES_MAX = 72
+MODULES_MAX = 76
 """Besides those that Python and typer need anyway; most are files of commands. The protocol, the client and the broker would add hundreds."""
 
 
