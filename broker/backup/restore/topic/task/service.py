@@ -27,6 +27,7 @@ from broker.metadata.records import Restoration
 from broker.metadata.restores import running_restores
 from broker.metadata.tasks import CANCELLED, DONE, FAILED
 from broker.remote.bucket import BucketError
+from chronik._base.correlation import correlated, id_of_task
 from chronik._kafka.errors import KafkaError
 
 log = logging.getLogger("chronik_cluster")
@@ -77,7 +78,11 @@ class TopicRestores:
         self.standings = {task_id: standing for task_id, standing in self.standings.items() if task_id in watched}
         self._returning = {task_id: one for task_id, one in self._returning.items() if task_id in watched}
         for task_id, restoration in watched.items():
-            self._watching.maybe_start(partial(self._watch, task_id, restoration), key=task_id)
+            self._watching.maybe_start(partial(self._watch_with_id, task_id, restoration), key=task_id)
+
+    async def _watch_with_id(self, task_id: int, restoration: Restoration) -> None:
+        with correlated(id_of_task(task_id)):
+            await self._watch(task_id, restoration)
 
     async def _watch(self, task_id: int, restoration: Restoration) -> None:
         topic = self._context.image().topics_by_id.get(restoration.topic_id)
