@@ -33,7 +33,7 @@ _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _COMMITS_SEARCHED = 20
 _SAME_ROW = "t._partition = s._partition and t._offset = s._offset and (t._key is not distinct from s._key)"
 _KEEP_LOG = PostCommitHookProperties(cleanup_expired_logs=False)
-"""The commit that merges files cleans it up."""
+"""For appends. The commits that replace files clean it up."""
 
 Batches = Iterable[pa.RecordBatch]
 
@@ -159,7 +159,7 @@ class Lake:
             rows = self._with_days(schema, batches)
             columns = {_quoted(name): f"s.{_quoted(name)}" for name in rows.schema.names}
             condition = f"{_SAME_ROW} and ({ranges})"
-            merge = self._table.merge(rows, condition, "s", "t", commit_properties=properties, post_commithook_properties=_KEEP_LOG)
+            merge = self._table.merge(rows, condition, "s", "t", commit_properties=properties)
             merge.when_matched_delete("s._tombstone").when_matched_update(columns).when_not_matched_insert(columns, "not s._tombstone").execute()
 
     def rewrite(self, schema: pa.Schema, refit: Callable[[pa.RecordBatch], pa.RecordBatch]) -> None:

@@ -4,6 +4,7 @@ import json
 import random
 from collections import Counter
 from decimal import Decimal
+from pathlib import Path
 
 import pyarrow as pa
 import pytest
@@ -166,6 +167,16 @@ def test_a_round_reads_and_writes_only_the_files_that_have_its_keys(keyed):
     metrics = next(iter(DeltaTable(keyed.path).history(1)))["operationMetrics"]
     assert (metrics["num_target_files_scanned"], len(before - set(live_files(LocalStore(keyed.path))))) == (2, 2)
     assert len(keyed.rows("n")) == 99
+
+
+def test_the_log_is_cleaned_up_although_no_files_are_merged(keyed):
+    settings = {"delta.checkpointInterval": "3", "delta.logRetentionDuration": "interval 0 seconds"}
+    DeltaTable.create(keyed.path, pa.schema({"n": pa.int64()}), configuration=settings)
+    for number in range(8):
+        put(keyed, "a", {"n": number})
+        keyed.export()
+    assert not Path(keyed.path, f"_delta_log/{1:020}.json").exists()
+    assert (keyed.rows("n"), keyed.lake.position.offsets) == ([7], (8, 0))
 
 
 @pytest.mark.parametrize("seed", range(20))
