@@ -72,7 +72,7 @@ SECTIONS = {
         "latency-breakdown": "Show where the time of requests goes.",
         "trace-request": "Follow one record to the disks of all nodes.",
         "profile": "Show what a node uses its CPU for.",
-        "memory-stats": "Show what the memory of a node is used for.",
+        "memory-stats": "Show what the memory of a node is used for, with advice.",
         "disk-stats": "Show the time that flushes to disk take.",
         "ping-peers": "Show the round-trip time to the other nodes.",
     },
