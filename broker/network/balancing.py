@@ -53,6 +53,15 @@ def _machine_time_s() -> float:
     return time.monotonic()  # noqa: TID251 - other processes compare it, and the simulator has no workers
 
 
+def _count_waiting(port: socket.socket) -> int:
+    """Of a readable port. Some builds of Python and some sandboxes cannot tell, and then each connection waits for its turn."""
+    try:
+        info = port.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _QUEUE_LENGTH.size)
+        return int(_QUEUE_LENGTH.unpack(info)[0])
+    except (AttributeError, OSError, struct.error):
+        return 1
+
+
 def may_accept(own: Standing, others: Sequence[Standing], config: WorkersConfig, is_urgent: bool) -> bool:
     """Whether it is the turn of `own`. `others`: the workers that report. If no worker is healthy, all take turns: clients may be the remedy."""
     if config.healthy_only and any(one.is_healthy for one in (own, *others)):
@@ -143,7 +152,7 @@ class Balancer:
         if port is None:
             self._waiting_since_s = None
             return
-        (waiting,) = _QUEUE_LENGTH.unpack(port.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _QUEUE_LENGTH.size))
+        waiting = _count_waiting(port)
         if not self._has_turn(waiting):
             self._look_again_after(RETRY_S)
             return
