@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 import chronik
+from chronik._cluster import redirection
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.client.queues import letters
 from chronik._kafka.client.queues.jobs import Selection
@@ -121,7 +122,8 @@ def test_retries_and_resent_letters_keep_the_id(kafka, copies):
 
 
 @pytest.mark.slow
-def test_the_console_resends_a_record_with_its_id_and_edits_it_without(tmp_path):
+def test_the_console_resends_a_record_with_its_id_and_edits_it_without(tmp_path, monkeypatch):
+    monkeypatch.setattr(redirection, "active", [])  # a shared broker may run
     with ProcessCluster(tmp_path, 1, jobs.ENVIRONMENT) as cluster, jobs.client_of(cluster) as client, Producer(client) as producer:
         texts = chronik.Topic("texts", str, url=f"chronik://{cluster.bootstrap}")
         texts.send("own")
