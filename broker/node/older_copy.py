@@ -78,13 +78,8 @@ async def check_not_older(base: NodeBase, recovered: Recovered) -> bool:
     if identity is None or identity.state != "member" or identity.node_id != base.node_id:
         return True
     seeds = [(seed.name, seed.address) for seed in base.links.seeds if seed.node_id != base.node_id]
-    return await _check_with(seeds, base, identity, recovered)
-
-
-async def _check_with(nodes: list[tuple[str, str]], base: NodeBase, identity: Identity, recovered: Recovered) -> bool:
-    """`check_not_older` with these names and addresses."""
-    answers = await asyncio.gather(*(_ask(base, address, identity.directory_id) for _, address in nodes))
-    for (name, _), answer in zip(nodes, answers, strict=True):
+    answers = await asyncio.gather(*(_ask(base, address, identity.directory_id) for _, address in seeds))
+    for (name, _), answer in zip(seeds, answers, strict=True):
         if missing := answer.missing_in(base.incarnation, recovered.flushed_number, recovered.is_damaged):
             base.identities.save(as_retired(identity))
             raise DataDirectoryError(
@@ -115,7 +110,7 @@ class TermJump:
     async def maybe_call_off(self) -> None:
         """Skip no terms if a voter that is no seed remembers this very data directory. Call it before the node registers its new process.
 
-        Raises DataDirectoryError if one knows that it is an older copy.
+        The node already takes part, so a voter that knows of more does not prove an older copy. Then the terms are skipped.
         """
         base, meta = self._base, self._member.meta_group
         seeds = {seed.node_id for seed in base.links.seeds}
@@ -125,9 +120,11 @@ class TermJump:
         end_ms = base.clock.now_ms() + ADDRESSES_WAIT_MS
         while not others <= base.links.peers.keys() and base.clock.now_ms() < end_ms:  # they are in the log, which is being applied
             await sleep(base.clock, POLL_MS)
-        nodes = [(str(node), base.links.peers[node]) for node in sorted(others) if node in base.links.peers]
-        is_remembered = await _check_with(nodes, base, self._member.identity, self._recovered)
-        if is_remembered and not self._recovered.is_damaged:  # a damaged directory may lack writes
+        addresses = [base.links.peers[node] for node in sorted(others) if node in base.links.peers]
+        answers = await asyncio.gather(*(_ask(base, address, self._member.identity.directory_id) for address in addresses))
+        is_remembered = any(answer.flushed_number for answer in answers)
+        may_be_older = any(answer.missing_in(base.incarnation, *self._recovered) for answer in answers)
+        if is_remembered and not may_be_older and not self._recovered.is_damaged:  # a damaged directory may lack writes
             for group in self._groups:
                 self._member.driver.elections.skip_to(group, 0)
 

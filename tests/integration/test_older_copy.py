@@ -20,12 +20,7 @@ from tests.processes import ProcessCluster, wait_until
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("restarted", "seeds", "reason"),
-    [
-        (False, True, "knows of later writes"),
-        (True, True, "knows of a later start"),
-        (False, False, "knows of later writes"),
-        (True, False, "knows of a later start|was started later"),  # its own log may tell it first
-    ],
+    [(False, True, "knows of later writes"), (True, True, "knows of a later start"), (True, False, "was started later")],
 )
 def test_an_older_copy_is_refused_and_the_newest_directory_still_starts(tmp_path: Path, restarted: bool, seeds: bool, reason: str) -> None:
     with ProcessCluster(tmp_path) as cluster:
@@ -48,7 +43,7 @@ def test_an_older_copy_is_refused_and_the_newest_directory_still_starts(tmp_path
         data.rename(tmp_path / "newest")
         (tmp_path / "older").rename(data)
         node.start(CHRONIK_SEED_NODES=node.seeds if seeds else "[]")
-        assert re.search(reason, exit_of(node))
+        assert reason in exit_of(node)
         node.start()
         assert "has since run with a copy of it" in exit_of(node)
 
