@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from broker.metadata.joining.identity import Identity, as_retired
+from broker.metadata.joining.identity import as_retired
 from broker.metadata.operations.controller import sleep
 from broker.node.health.neighbours import Neighbours
 from broker.node.parts.base import NodeBase
