@@ -2,18 +2,30 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Mapping, Sequence
 
 from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import ClientError, RefusedError, UnknownResultError, UnreachableError, check
+from chronik._kafka.client.producing.identity import Identity
+from chronik._kafka.client.producing.options import ProducerOptions
 from chronik._kafka.client.producing.partitioner import KEY_HASHES
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 from cli.testing.attempts import Attempt, failure, retry, wait_for_all_nodes
 from cli.testing.clusters import Cluster, ClusterError, Node, UnknownTopicError
+
+OWN_PRODUCER_IDS = range(1 << 62, (1 << 63) - 1)
+"""A cluster counts its producer ids from 0, and never gets this far."""
+
+
+def _own_identity(_: Client) -> Identity:
+    """Asks no node, so records can be written while the metadata has no quorum."""
+    return Identity(secrets.choice(OWN_PRODUCER_IDS), epoch=0, sequence=0)
 
 
 def _describe(client: Attempt, name: str, create: bool = False) -> TopicMetadata:
@@ -108,12 +120,12 @@ class Topics:
     def produce(self, name: str, partition: int, records: Sequence[Record]) -> int:
         """Append `records` and return the offset of the first. Creates a missing topic, as an ordinary producer does.
 
-        It needs no producer id, so it also works while the metadata has no quorum.
+        They are stored once, even if the leader changes before it has answered.
         """
         what = f"produce to {name}-{partition}"
         retry(self._cluster, what, lambda client: _with_partition(client, name, partition, create=True))
         try:
-            with Producer(Attempt(self._cluster), is_idempotent=False) as producer:
+            with Producer(Attempt(self._cluster), options=ProducerOptions(new_identity=_own_identity)) as producer:
                 return producer.write(name, records, [partition] * len(records))[0].first_offset
         except UnknownResultError as error:
             raise ClusterError(f"{what}: {error}") from error

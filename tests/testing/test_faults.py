@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 import time
 
+import psutil
 import pytest
 from confluent_kafka import KafkaError, Producer
 from kafka import KafkaConsumer, KafkaProducer
@@ -125,6 +127,24 @@ def test_a_killed_leader_is_replaced_and_restarts_with_its_data(kafka_cluster: C
         kafka.produce("orders", f"without {node}")
         kafka.restart(node)
     assert len(kafka.records("orders")) == 4
+
+
+def test_records_are_stored_once_if_the_leader_steps_down_before_it_answers(kafka_cluster: Cluster) -> None:
+    """Node 1, which the fixture asks first, loses its followers. `pause` does not serve, because the fixture's calls cannot overlap."""
+    kafka = kafka_cluster
+    kafka.create_topic("orders", partitions=3)
+    partitions = Producer(kafka.confluent_config()).list_topics("orders", WAIT_S).topics["orders"].partitions
+    partition = next((number for number, one in partitions.items() if one.leader == 1), 0)
+    kafka.produce("orders", "one", partition=partition)
+    ports = [int(server.rpartition(":")[2]) for server in kafka.bootstrap_servers.split(",")[1:]]
+    listening = [(process, one) for process in psutil.Process().children(recursive=True) for one in process.net_connections()]
+    followers = {process for process, one in listening if one.status == psutil.CONN_LISTEN and one.laddr.port in ports}
+    assert len(followers) == 2
+    for follower in followers:
+        follower.suspend()
+        threading.Timer(3, follower.resume).start()
+    assert kafka.produce("orders", "two", partition=partition) == 1
+    assert [record.value for record in kafka.records("orders")] == [b"one", b"two"]
 
 
 def test_a_new_cluster_survives_the_loss_of_its_first_node_at_once() -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.producing.identity import Identity, request_identity
 
 
 class ProducerOptions(NamedTuple):
@@ -19,3 +20,5 @@ class ProducerOptions(NamedTuple):
     """Beyond so many bytes of waiting records, a delivery is refused."""
     create_topic: Callable[[Client, str], None] | None = None
     """Requests a missing topic, and need not wait for its leaders."""
+    new_identity: Callable[[Client], Identity] = request_identity
+    """Gets a producer id that no other producer has."""

@@ -15,7 +15,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.errors import Cause, ClientError, InvalidResponseError, LeaderRefusedError, RefusedError, refusal
 from chronik._kafka.client.producing.delivery import Delivery
-from chronik._kafka.client.producing.identity import Epochs, request_identity
+from chronik._kafka.client.producing.identity import Epochs
 from chronik._kafka.client.producing.options import ProducerOptions
 from chronik._kafka.client.producing.partition_queue import Batch, PartitionQueue, size_of
 from chronik._kafka.client.producing.request import EncodedBatch, produce
@@ -263,7 +263,7 @@ class Sender:
                 raise InvalidResponseError("a broker has described other topics than it was asked for")
             has_usable_topic = any(not topic.error_code for topic in found.values())
             if has_usable_topic and self._epochs.upcoming is None:
-                self._epochs.begin(request_identity(client), client.cluster_id)
+                self._epochs.begin(self._options.new_identity(client), client.cluster_id)
         except Exception as error:  # noqa: BLE001 - the callers get it
             return error
         return {name: self._maybe_create(client, topic) for name, topic in found.items()}
