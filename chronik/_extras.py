@@ -18,6 +18,7 @@ _METRICS = {"prometheus_client": "prometheus-client>=0.20"}
 _TIME_ZONES = {"tzdata": "tzdata"} if sys.platform == "win32" else {}
 _SCHEDULES = {"cronsim": "cronsim>=2.9", **_TIME_ZONES}
 _UVLOOP = {} if sys.platform == "win32" else {"uvloop": "uvloop>=0.19"}
+_AIOFASTNET = {"aiofastnet": "aiofastnet>=1.2"} if sys.platform == "linux" else {}
 _RE2 = {} if sys.platform == "darwin" else {"re2": "google-re2>=1.1"}
 _SQL = {"duckdb": "duckdb>=2.0.1", "pyarrow": "pyarrow>=26", **_TIME_ZONES, **_PROTOBUF, **_JSON_SCHEMA}
 
@@ -51,6 +52,7 @@ EXTRAS: dict[str, dict[str, str]] = {
         "jwt": "pyjwt>=2.10.1",
         "fastavro": "fastavro>=1.10",
         **_UVLOOP,
+        **_AIOFASTNET,
         **_RE2,
         **_METRICS,
         **_PROTOBUF,
@@ -59,7 +61,7 @@ EXTRAS: dict[str, dict[str, str]] = {
     },
 }
 """The requirements of each extra on this system, by module. A test compares them with pyproject.toml."""
-_HAVE_FALLBACKS = ("uvloop", "re2")
+_HAVE_FALLBACKS = ("uvloop", "aiofastnet", "re2")
 
 
 class MissingExtraError(ModuleNotFoundError):

@@ -132,5 +132,7 @@ class LoopWatchdog:
 
     def _on_error(self, _loop: asyncio.AbstractEventLoop, context: Mapping[str, Any]) -> None:
         """A callback raised an exception. The operation that it belongs to fails or times out; the node continues."""
+        if context.get("exception") is ConnectionResetError:  # aiofastnet's word for a peer that leaves in a handshake, which its caller logs
+            return
         self.callback_errors += 1
         log.error("unexpected error in a callback: %s", context.get("message", ""), exc_info=context.get("exception"))

@@ -36,3 +36,12 @@ def send_alerts(context: ssl.SSLContext) -> None:
 
     context.sslobject_class = _AlertingObject
     context.wrap_bio = wrap_bio  # type: ignore[method-assign]
+
+
+def repeat_refusal(context: ssl.SSLContext, hello: bytes, connection: socket.socket) -> None:
+    """Send the alert with which `context` refuses a client's first message, if it does. `send_alerts` has prepared the context."""
+    handshake_socket.set(connection)
+    incoming = ssl.MemoryBIO()
+    incoming.write(hello)
+    with suppress(ssl.SSLError):
+        context.wrap_bio(incoming, ssl.MemoryBIO(), server_side=True).do_handshake()

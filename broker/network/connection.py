@@ -25,6 +25,7 @@ from broker.network.limits import SMALL_RESPONSE_BYTES, ConnectionLimits
 from broker.network.outbox import PIECE_BYTES, Outbox
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
+from broker.network.read_ahead import ReadAhead
 from broker.network.request import Request
 from broker.network.stats import NetworkStats
 from broker.network.turns import AROUND_NS, TURN_SHARE_NS, CpuMeter, Share, Turns
@@ -89,6 +90,7 @@ class Connection(asyncio.BufferedProtocol):
         "_dispatching",
         "_listener",
         "_out",
+        "_read_ahead",
         "_reader",
         "_reading",
         "_received_bytes",
@@ -129,7 +131,8 @@ class Connection(asyncio.BufferedProtocol):
         self.rights: Rights | None = None
         self.charge_time: Callable[[int], None] | None = None
         self._transport: asyncio.Transport | None = None
-        self._tls: ssl.SSLObject | None = None
+        self._tls: Any = None
+        self._read_ahead: ReadAhead | None = None
         self._waiting: deque[tuple[Buffer, int]] = deque()
         self.waiting_bytes = self.held_bytes = 0
         self._received_bytes = 0
@@ -174,11 +177,15 @@ class Connection(asyncio.BufferedProtocol):
             high_water_bytes = min(high_water_bytes, PIECE_BYTES)
         if self._transport is not None:
             self._transport.set_write_buffer_limits(high=high_water_bytes)
+            has_fast_tls = self._tls is not None and not isinstance(self._tls, ssl.SSLObject)
+            if has_fast_tls:
+                self._read_ahead = ReadAhead(self._transport, self)
 
     def connection_lost(self, error: Exception | None) -> None:
         tls, self._tls = self._tls, None
+        read_ahead, self._read_ahead = self._read_ahead, None
         by_client = not self.blocked & blocked_by.CLOSING and (error is None or isinstance(error, ConnectionError))
-        if tls is not None and by_client and self._maybe_read_leftover(tls):
+        if tls is not None and by_client and self._maybe_read_leftover(tls, read_ahead):
             return
         self._closed = True
         self._transport = None
@@ -195,9 +202,9 @@ class Connection(asyncio.BufferedProtocol):
         self.held_bytes = 0
         self._listener.forget(self)
 
-    def _maybe_read_leftover(self, tls: ssl.SSLObject) -> bool:
+    def _maybe_read_leftover(self, tls: Any, read_ahead: ReadAhead | None) -> bool:
         """Stay open if a plain socket would not have reported its end yet."""
-        data = unread_bytes(tls)
+        data = unread_bytes(tls) if read_ahead is None else read_ahead.unread_bytes()
         if not (data or self._reader.unsplit_ns or (self.produces and not self._reading)):
             return False
         self._transport = LeftoverTransport(self, tls, data)
@@ -576,10 +583,11 @@ class Connection(asyncio.BufferedProtocol):
         if wanted == self._reading:
             return
         self._reading = wanted
+        source = transport if self._read_ahead is None else self._read_ahead
         if wanted:
-            transport.resume_reading()
+            source.resume_reading()
         else:
-            transport.pause_reading()
+            source.pause_reading()
 
     def sweep(self, now_ms: int, idle_ms: int) -> None:
         """Called every few seconds: close the connection if it is idle for `idle_ms` (-1 = never) or sends a request too slowly."""

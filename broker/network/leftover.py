@@ -1,6 +1,6 @@
 """Delivers the requests that a client has sent over TLS before it closed its connection. Runs on the loop thread.
 
-A plain socket reports its end only after its data, and not during a pause. uvloop's TLS transport reads ahead, up to about 512 KiB, and ends as
+A plain socket reports its end only after its data, and not during a pause. A TLS transport reads ahead, uvloop's up to about 512 KiB, and ends as
 soon as it sees the end. A producer with acks=0 would lose its last requests.
 """
 
@@ -11,16 +11,25 @@ import ssl
 from contextlib import suppress
 from typing import Any
 
-_RECORD_BYTES = 16 * 1024
+from raft.fast_tls import RECORD_BYTES
 
 
 def unread_bytes(tls: ssl.SSLObject) -> bytes:
     """Decrypt the complete records that a closed transport has left in `tls`."""
     records = []
     with suppress(ssl.SSLError):  # Without a close_notify, the data ends with an error.
-        while record := tls.read(_RECORD_BYTES):
+        while record := tls.read(RECORD_BYTES):
             records.append(record)
     return b"".join(records)
+
+
+def feed(protocol: asyncio.BufferedProtocol, data: memoryview) -> memoryview:
+    """Pass on as much as the protocol's next buffer takes, and return the rest."""
+    buffer = memoryview(protocol.get_buffer(-1))
+    size = min(len(buffer), len(data))
+    buffer[:size] = data[:size]
+    protocol.buffer_updated(size)
+    return data[size:]
 
 
 class LeftoverTransport(asyncio.Transport):
@@ -49,10 +58,7 @@ class LeftoverTransport(asyncio.Transport):
             return
         self._next = self._loop.call_soon(self._deliver)
         try:
-            buffer = memoryview(self._protocol.get_buffer(-1))
-            size = min(len(buffer), len(self._data))
-            buffer[:size], self._data = self._data[:size], self._data[size:]
-            self._protocol.buffer_updated(size)
+            self._data = feed(self._protocol, self._data)
         except Exception:
             self.close()
             raise

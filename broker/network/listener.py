@@ -137,7 +137,7 @@ class KafkaListener:
         self._balancers: dict[str, Balancer] = {}  # by the name of their listener
         self._closed: set[str] = set()  # listeners whose TLS handshakes may still end
         self._certificates: dict[TlsConfig, Certificates] = {}
-        self._handshakes = Handshakes(self.limits.descriptors, self._refused)
+        self._handshakes = Handshakes(self.limits.descriptors, self._refused, is_fast=True)
         self._sweeping = False
         self._warnings = 0
         self._warnings_dropped = 0

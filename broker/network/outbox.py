@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from broker.network.stats import NetworkStats
+from raft.fast_tls import join_small
 from wal.entry import Buffer
 
 _JOIN_BYTES: Final = 32 * 1024
@@ -48,8 +49,10 @@ class Outbox:
             self.on_backlog()
         elif len(parts) == 1:
             transport.write(parts[0])
-        elif size <= _JOIN_BYTES or self.on_backlog is not None:  # With TLS, each part would be a record of its own.
+        elif size <= _JOIN_BYTES:
             transport.write(b"".join(parts))
+        elif self.on_backlog is not None:
+            transport.writelines(join_small(parts))
         else:
             transport.writelines(parts)
 
@@ -63,7 +66,7 @@ class Outbox:
             piece.append(part)
             max_bytes -= len(part)
             self.backlog_bytes -= len(part)
-        transport.write(piece[0] if len(piece) == 1 else b"".join(piece))  # each part would be a TLS record of its own
+        transport.writelines(join_small(piece))
 
     def recount(self, transport: asyncio.Transport | None) -> None:
         """Update `unsent_bytes`, and their sum for the node."""

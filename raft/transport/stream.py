@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import grpc
 
+from raft.fast_tls import RECORD_BYTES, join_small
 from raft.http2 import CALLER_OPENING, KEEPALIVE, PREFIX_BYTES, SERVER_OPENING, EndedError, Headers, Http2, Http2Error, message_prefix
 from raft.transport.headers import failure, status_of
 from raft.transport.options import MESSAGE_SIZE_MAX_BYTES, NetworkConfig
@@ -32,12 +33,14 @@ class Stream(asyncio.BufferedProtocol):
     """One end of a bidirectional gRPC stream, on a connection of its own.
 
     `buffer` takes the bytes of one read, and may be shared by all streams of a loop. The owner calls `close` in the end.
+    `takes_parts`: the transport encrypts or copies each buffer at once, so large ones need not be joined.
 
     Invariant: `_error` is the first reason why the stream has ended. After it, no message is sent and nothing is parsed.
     """
 
     def __init__(self, config: NetworkConfig, is_caller: bool, buffer: memoryview) -> None:
         self.transport: Any = None  # None before and after the connection
+        self.takes_parts = False
         self._buffer = buffer
         self._is_caller = is_caller
         self._http2 = Http2(self, is_caller, MESSAGE_SIZE_MAX_BYTES)
@@ -106,7 +109,10 @@ class Stream(asyncio.BufferedProtocol):
             return False
         pieces: list[Buffer] = [self._http2.message_head(size_bytes)]
         pieces.extend(parts)
-        self._send(b"".join(pieces))
+        if self.takes_parts and size_bytes >= RECORD_BYTES:
+            self._send_parts(join_small(pieces))
+        else:
+            self._send(b"".join(pieces))
         return True
 
     async def write(self, message: bytes) -> None:
@@ -207,6 +213,11 @@ class Stream(asyncio.BufferedProtocol):
         transport = self.transport
         if transport is not None and not transport.is_closing():
             transport.write(data)
+
+    def _send_parts(self, parts: list[Buffer]) -> None:
+        transport = self.transport
+        if transport is not None and not transport.is_closing():
+            transport.writelines(parts)
 
     def _room(self) -> int:
         return 0 if self._is_congested or self._error is not None else min(self._http2.room(), PIECE_BYTES)

@@ -2,8 +2,20 @@
 
 import asyncio
 
+import aiofastnet
+import pytest
 import uvloop
 
 
 def pytest_asyncio_loop_factories():
     return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
+
+
+@pytest.fixture(params=["aiofastnet", "the event loop"])
+def carrier(request, monkeypatch):
+    """The test runs with each of the two that may carry TLS."""
+    if request.param == "the event loop":
+        monkeypatch.setattr(aiofastnet, "OPENSSL_DYN_LIBS", None)
+    elif aiofastnet.OPENSSL_DYN_LIBS is None:
+        pytest.skip("OpenSSL is built into this Python")
+    return request.param

@@ -16,6 +16,8 @@ from tests.conditions import until
 from tests.unit.network.encrypted import started
 from wal.system import tls_context
 
+pytestmark = pytest.mark.usefixtures("carrier")
+
 
 def send_and_leave(port, authority, bodies, ending):
     with tls_context(ca_file=str(authority)).wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="127.0.0.1") as client:
@@ -56,6 +58,33 @@ def test_all_requests_are_handled_whenever_reading_pauses(tmp_path, ending):
             assert list(map(hash, taken)) == list(map(hash, bodies))
             assert listener.memory.used_bytes == listener.stats.requests_in_flight == 0
             taken.clear()
+        await listener.stop(0)
+
+    uvloop.run(run())
+
+
+def test_no_request_waits_for_further_bytes_after_a_pause(tmp_path):
+    """Bursts end with a small request behind large ones, at which reading may pause."""
+
+    async def run():
+        rng, taken, sent = random.Random(2), [], []
+
+        def take(request):
+            taken.append(hash(bytes(request.buffer[request.position :])))
+            request.reply_nothing()
+            if rng.random() < 0.5:
+                listener.pressure.set(True)
+                asyncio.get_running_loop().call_later(0.001, listener.pressure.set, False)
+
+        authority, listener = await listening(tmp_path, take)
+        _, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=tls_context(ca_file=str(authority)))
+        for _ in range(40):
+            bodies = [rng.randbytes(rng.choice((10, 20_000, 70_000, 300_000))) for _ in range(rng.randint(1, 5))] + [b"last"]
+            sent.extend(map(hash, bodies))
+            writer.write(b"".join(struct.pack(">ihhih", 10 + len(body), 0, 0, 0, -1) + body for body in bodies))
+            await until(lambda: len(taken) == len(sent), "the last request")
+        assert taken == sent
+        writer.close()
         await listener.stop(0)
 
     uvloop.run(run())

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 import ssl
 import struct
 from collections import Counter
 from pathlib import Path
 
+import aiofastnet
 import pytest
 
+from broker.io.clock import LoopClock
+from broker.io.watchdog import LoopWatchdog
 from broker.network import tls
 from tests.conditions import until
 from tests.unit.network.encrypted import first_message, started
 from wal.system import tls_context
+
+pytestmark = pytest.mark.usefixtures("carrier")
 
 
 async def test_hanging_handshakes_keep_no_client_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,6 +47,45 @@ async def test_a_refused_client_gets_an_alert(tmp_path: Path) -> None:
     with pytest.raises(ssl.SSLError, match="CERTIFICATE_REQUIRED"):
         await reader.read(1)
     writer.close()
+    await listener.stop(0)
+
+
+async def test_a_client_with_too_old_a_version_gets_an_alert(tmp_path, caplog):
+    authority, listener = await started(tmp_path)
+    (certificates,) = listener._certificates.values()
+    certificates.context.minimum_version = ssl.TLSVersion.TLSv1_3
+    old = tls_context(ca_file=str(authority))
+    old.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pytest.raises(ssl.SSLError, match="ALERT_PROTOCOL_VERSION"):
+        await asyncio.open_connection("127.0.0.1", listener.port, ssl=old)
+    await until(lambda: "the TLS handshake failed: UNSUPPORTED_PROTOCOL" in caplog.text, "the reason in the log")
+    await listener.stop(0)
+
+
+async def test_the_library_carries_clients_that_need_no_certificate(tmp_path, carrier):
+    authority, listener = await started(tmp_path)
+    _, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=tls_context(ca_file=str(authority)))
+    await until(lambda: listener.connections, "the connection")
+    (connection,) = listener.connections
+    assert isinstance(connection._transport, aiofastnet.Transport) == (carrier == "aiofastnet")
+    assert connection.certificate() is None
+    writer.close()
+    await listener.stop(0)
+
+
+async def test_a_client_that_leaves_in_its_handshake_is_no_error_of_the_node(tmp_path, caplog):
+    _, listener = await started(tmp_path)
+    loop = asyncio.get_running_loop()
+    watchdog = LoopWatchdog(LoopClock(loop), lambda: "")
+    watchdog.start(loop)
+    reader, writer = await asyncio.open_connection("127.0.0.1", listener.port)
+    writer.write(first_message())
+    writer.write_eof()
+    assert await reader.read()
+    await until(lambda: "the TLS handshake failed: ConnectionResetError" in caplog.text, "the reason in the log")
+    assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+    writer.close()
+    watchdog.stop()
     await listener.stop(0)
 
 

@@ -41,6 +41,7 @@ def recording_transport(written):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("carrier")
 @pytest.mark.parametrize("then", ["reads", "is closed", "resets"])
 async def test_a_stalled_client_is_counted_and_little_is_encrypted_for_it(tmp_path, caplog, then):
     authority, listener = await started(tmp_path)

@@ -5,10 +5,12 @@ import logging
 import socket
 import struct
 import subprocess
+import tempfile
 import time
 from dataclasses import replace
 from random import Random
 
+import aiofastnet
 import grpc
 import pytest
 
@@ -25,7 +27,7 @@ from raft.transport.options import CALL_METHOD, EXCHANGE_METHOD, KEY_PROOF, MESS
 from raft.transport.relay import relay
 from raft.transport.stream import Stream
 from tests.certificates import expire, make_authority, make_certificate
-from tests.conditions import until
+from tests.conditions import WAIT_S, until
 from tests.unit.raft.transport.harness import CLUSTER, CONFIG, connected, introduce
 from wal import system
 
@@ -107,6 +109,21 @@ async def test_either_end_can_be_grpcio(make_node, authority, caplog, kind, othe
         assert await node.network.call(peer, "echo", b"x" * 5_000_000) == b"x" * 5_000_000
         assert node.recorder.lost(peer, True) == []
         assert (node.network.saved_bytes() > 0) == (kind == "compressed")
+    assert [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING] == []
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_nodes_with_tls_need_no_room_for_temporary_files(make_node, authority, caplog, monkeypatch, tmp_path, has_room):
+    config = with_tls(authority)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path if has_room else tmp_path / "missing"))
+    one, two = await started(make_node, config, config)
+    introduce(one, two)
+    await connected(one, two)
+    registry = one.network._registry
+    transports = [session.stream.transport for sessions in (registry.outgoing, registry.incoming) for session in sessions[Lane.DATA].values()]
+    is_fast = has_room and aiofastnet.OPENSSL_DYN_LIBS is not None
+    assert [isinstance(transport, aiofastnet.Transport) for transport in transports] == [is_fast, is_fast]
+    await check_echo(one, 2)
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING] == []
 
 
@@ -272,9 +289,11 @@ async def test_a_relay_ends_when_last_bytes_and_a_reset_arrive_together():
         await asyncio.wait_for(relay(accepted, inner), 10)
 
 
-async def test_a_peer_that_does_not_read_fills_the_queue_and_no_more(make_node):
-    (node,) = await started(make_node, replace(CONFIG, data_queue_bytes=4 << 20, keepalive_timeout_ms=60_000))
-    stream, _ = await LoopCalls(CONFIG).open(node.address, CALLER.items())
+@pytest.mark.parametrize("uses_tls", [False, True])
+async def test_a_peer_that_does_not_read_fills_the_queue_and_no_more(make_node, authority, uses_tls):
+    config = with_tls(authority) if uses_tls else CONFIG
+    (node,) = await started(make_node, replace(config, data_queue_bytes=4 << 20, keepalive_timeout_ms=60_000))
+    stream, _ = await LoopCalls(config).open(node.address, CALLER.items())
     await until(lambda: node.recorder.opened(9, False), "the session")
     sent = 0
     for _ in range(100):
@@ -284,6 +303,20 @@ async def test_a_peer_that_does_not_read_fills_the_queue_and_no_more(make_node):
     assert sent < 400 and not node.network.ready(9, Lane.DATA, False)
     assert [int.from_bytes(await stream.read(), "big") for _ in range(sent)] == list(range(sent))
     assert node.network.ready(9, Lane.DATA, False)
+    stream.close()
+
+
+async def test_no_encrypted_message_waits_for_further_bytes_after_a_pause(make_node, authority):
+    """A reader that is behind pauses its stream. No ping follows that would wake it."""
+    config = replace(with_tls(authority), keepalive_time_ms=3_600_000, keepalive_timeout_ms=3_600_000)
+    (node,) = await started(make_node, config)
+    stream, _ = await LoopCalls(config).open(node.address, CALLER.items())
+    await until(lambda: node.recorder.opened(9, False), "the session")
+    for size in range(26_150, 26_350, 10):  # ten of them are about one read
+        for _ in range(10):
+            assert node.network.send_answer(9, Lane.DATA, [bytes(size)])
+        async with asyncio.timeout(WAIT_S):
+            assert [len(await stream.read()) for _ in range(10)] == [size] * 10
     stream.close()
 
 
