@@ -87,7 +87,7 @@ def take_last_byte(node: NodeProcess) -> None:
 def check_recovers(cluster: ProcessCluster) -> None:
     for node in cluster.nodes.values():
         wait_until(f"node {node.node} to be healthy", lambda node=node: not problems(node))  # type: ignore[misc]
-        assert disk_bytes(node, "orders") < 32 * MIB
+        wait_until(f"the rest of the space on node {node.node}", lambda node=node: disk_bytes(node, "orders") < 32 * MIB)
     assert produce(producer_of(cluster), "kept", [b"after"]) == [1]
     assert consume(cluster, "kept", 2) == [b"before", b"after"]
 
@@ -173,7 +173,7 @@ def test_a_remedy_reaches_a_follower_that_has_been_full_for_long(tmp_path: Path,
         wait_until("space on the follower", lambda: not is_full(cluster.nodes[3]))
         for node in cluster.nodes.values():
             wait_until(f"node {node.node} to be healthy", lambda node=node: not problems(node))  # type: ignore[misc]
-        assert disk_bytes(cluster.nodes[3], "orders") < MIB
+        wait_until("the rest of the space", lambda: disk_bytes(cluster.nodes[3], "orders") < MIB)
 
 
 @pytest.mark.long
