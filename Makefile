@@ -156,7 +156,7 @@ test-slow: $(STAMP)
 
 ## Longer tests
 
-# The target test-all, and a short form of each longer test. It lists what failed or was skipped. CHECKS='chaos fuzz' selects some.
+# The target test-all, and a short form of each longer test. It lists what failed or was skipped. CHECKS='chaos fuzz' selects some; part-1 and part-2 are its halves.
 release-check: compiled
 	$(BIN)/python -m tests.release_check $(CHECKS)
 

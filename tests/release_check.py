@@ -52,6 +52,8 @@ WITH_NODES = (
 )
 """The longest come first, so that the lanes end together."""
 ALONE = ("test-all", "disk-full SECONDS=30", "networks ROUNDS=16", "fuzz REQUESTS=50000 FRAMES=10000")
+PARTS = {"part-1": (*COMPUTING, *WITH_NODES), "part-2": ALONE}
+"""For a machine that is free for only two hours at a time."""
 NICENESS = 10
 LOG_NAME_MAX = 60
 CHECK_S_MAX = 150 * 60
@@ -139,10 +141,20 @@ def run_all(computing, with_nodes, alone, stopping, folder=CHECKOUT):
     return 1 if others else 0
 
 
+def select(words):
+    """The checks of each lane that the words name, or all without words."""
+    checks = (*COMPUTING, *WITH_NODES, *ALONE)
+    selected = set() if words else set(checks)
+    for word in words:
+        named = PARTS.get(word) or [check for check in checks if word in check]
+        if not named:
+            sys.exit(f"no check is named {word}; choose from: {', '.join((*PARTS, *checks))}")
+        selected.update(named)
+    return [[check for check in lane if check in selected] for lane in (COMPUTING, WITH_NODES, ALONE)]
+
+
 def main(words):
-    lanes = [[check for check in lane if not words or any(word in check for word in words)] for lane in (COMPUTING, WITH_NODES, ALONE)]
-    if unknown := [word for word in words if not any(word in check for lane in lanes for check in lane)]:
-        sys.exit(f"no check is named {unknown[0]}; choose from: {', '.join((*COMPUTING, *WITH_NODES, *ALONE))}")
+    lanes = select(words)
     stopping = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: stopping.set())

@@ -50,6 +50,17 @@ def test_the_release_check_exits_with_0_only_if_all_ran_whatever_its_caller_has_
     assert release_check.run_all([], [check], [], Event(), folder) == code
 
 
+def test_the_two_parts_of_the_release_check_have_each_check_once():
+    def checks(*words):
+        return [check for lane in release_check.select(words) for check in lane]
+
+    assert checks("part-1") + checks("part-2") == checks()
+    assert "test-all" in checks("part-2")
+    assert checks("mutants", "windows") == ["mutants", "test-windows"]
+    with pytest.raises(SystemExit, match="no check is named part-3"):
+        checks("part-1", "part-3")
+
+
 def test_a_check_that_hangs_is_ended_and_the_others_still_run(folder, monkeypatch, capsys):
     monkeypatch.setattr(release_check, "CHECK_S_MAX", 0)
     assert release_check.run_all([], ["hanging"], ["bad"], Event(), folder) == 1
