@@ -594,6 +594,8 @@ class Connection(asyncio.BufferedProtocol):
         listener, deadlines, arrived = self._listener, self._deadlines, self.partial_frame_bytes
         if self._out.unsent_bytes > _REPORT_STEP_BYTES:
             self.update_memory()  # no event reports that the last bytes of a response have left
+        if self._read_ahead is not None:
+            self._read_ahead.maybe_notice_reset()
         if deadlines.closing:
             if deadlines.closes_too_slowly() and self._transport is not None:
                 self._transport.abort()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 
 from broker.network.leftover import feed
+from wal.system import is_closed_by_peer
 
 READ_AHEAD_BYTES = 160 * 1024
 _NOTHING = memoryview(b"")
@@ -41,6 +42,16 @@ class ReadAhead(asyncio.BufferedProtocol):
 
     def unread_bytes(self) -> bytes:
         return bytes(self._data)
+
+    def maybe_notice_reset(self) -> None:
+        """Make the library read again if the client has left.
+
+        At a reset, uvloop calls it once and stops watching the socket. If that call finds bytes, the library never sees the reset behind them.
+        """
+        transport = self._transport
+        if transport.is_reading() and is_closed_by_peer(transport.get_extra_info("socket").fileno()):
+            transport.pause_reading()
+            transport.resume_reading()
 
     def _deliver(self) -> None:
         try:

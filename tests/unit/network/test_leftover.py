@@ -102,3 +102,29 @@ def test_a_node_stops_although_leftover_requests_wait(tmp_path):
         assert connection.closed and not taken
 
     uvloop.run(run())
+
+
+@pytest.mark.parametrize("is_whole", [True, False], ids=["acks=0", "half a request"])
+async def test_a_reset_behind_bytes_that_need_no_response_ends_the_connection(tmp_path, is_whole):
+    authority, listener = await listening(tmp_path, lambda request: request.reply_nothing())
+    plain = socket.create_connection(("127.0.0.1", listener.port))
+    client = await asyncio.to_thread(tls_context(ca_file=str(authority)).wrap_socket, plain, server_hostname="127.0.0.1")
+    await until(lambda: listener.connections, "the connection")
+    listener.sweep()
+    await asyncio.sleep(0)
+    assert listener.connections
+
+    request = struct.pack(">ihhih", 10, 0, 0, 0, -1)
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    client.sendall(request if is_whole else request[:8])
+    client.close()  # The loop has had no turn since the bytes arrived.
+
+    def is_gone():
+        listener.sweep()
+        return not listener.connections
+
+    await asyncio.sleep(0.01)  # It reads them before the sweep.
+    await until(is_gone, "the end of the connection")
+    assert listener.stats.connections_closed_slow == listener.stats.connections_closed_idle == 0
+    await listener.stop(0)
