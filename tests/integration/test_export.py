@@ -169,6 +169,7 @@ class History:
         self._partitions += 1
         admin = AdminClient(self._cluster.confluent_config())
         admin.create_partitions([NewPartitions(self._topic, self._partitions)])[self._topic].result()
+        self._producer.list_topics(self._topic)  # It refuses a partition that it does not know yet.
 
     def close(self):
         self._producer.close()

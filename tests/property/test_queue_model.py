@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from broker.shares.dead_letters import ENABLE
+from broker.shares.trend import FAILING_MS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
@@ -48,6 +49,7 @@ class Model:
         self.bench.wait(3000)
         self.times, self.keys, self.replaced = [], {}, set()
         self.members = [self.connect() for _ in range(2)]
+        self.succeeded_ms = self.bench.wall_ms
         self.reset()
 
     def connect(self):
@@ -101,6 +103,8 @@ class Model:
                 assert member.acknowledge(acks[0]) == ErrorCode.INVALID_RECORD_STATE
             for offset, _, verdict in acks:
                 self.jobs.pop(offset) if verdict == Verdict.ACCEPT else self.fail(offset, self.bench.wall_ms, verdict == Verdict.REJECT)
+                if verdict == Verdict.ACCEPT:
+                    self.succeeded_ms = self.bench.wall_ms
 
     def disconnect(self):
         member = self.members.pop(0)
@@ -171,7 +175,10 @@ class Model:
         read = bench.partition().shares.writer.queues["g"].ledger.end_offset
         due = self.due(bench.wall_ms - 2 * SLACK_MS) - self.replaced
         assert len(due) <= jobs.due <= len(self.due(bench.wall_ms + SLACK_MS) | set(range(read, len(self.times))) | self.replaced)
-        assert (report.status == "ok") == (jobs.unfinished == jobs.delayed), "nobody has joined the group"
+        assert (report.status in ("ok", "failing")) == (jobs.unfinished == jobs.delayed), "nobody has joined the group"
+        if report.status == "failing":
+            assert jobs.failed
+            assert bench.wall_ms - self.succeeded_ms >= FAILING_MS
         assert jobs.lost >= self.lost and jobs.dead + jobs.lost == len(self.given_up) + self.lost
         letters = {int(letter.value) for letter in bench.records("dlq.g")[self.old_letters :]}
         assert letters <= self.given_up and len(self.given_up - letters - self.replaced) <= jobs.lost - self.lost
