@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from chronik._packages import CHECKOUT, VARIABLE
 from tests.conformance.applications.guide import recipes
-from tests.run import CORES
+from tests.run import CORES, lower_session
 
 SUITES = re.search(r"(?m)^SUITES := (.*)", (CHECKOUT / "Makefile").read_text())[1].split()
 PARTS_OF_SUITES = {"applications": " ".join(recipes()), "celery_tests": "t/integration/test_tasks.py"}
@@ -98,7 +98,9 @@ def run(check, folder, stopping, is_computing=False):
     environment |= {"TEST_EXAMPLES": "few", VARIABLE: "0" if is_computing else "auto"}
     began = time.monotonic()
     with log.open("wb") as file:
-        process = subprocess.Popen(command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, process_group=0)
+        process = subprocess.Popen(command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True)
+    if is_computing:
+        lower_session(process.pid, NICENESS)
     while process.poll() is None and time.monotonic() - began < CHECK_S_MAX and not stopping.is_set():
         time.sleep(POLL_S)
     code = process.returncode

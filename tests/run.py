@@ -45,11 +45,15 @@ def follow(process: subprocess.Popen[bytes], output: IO[bytes]) -> None:
 
 
 def start_in_background(command: list[str], output: IO[bytes], environment: dict[str, str]) -> subprocess.Popen[bytes]:
-    """Linux may share the cores equally between sessions, and nodes have their own. So `nice` alone does not put them first."""
     process = subprocess.Popen(["nice", "-n", str(NICENESS), *command], stdout=output, stderr=output, env=environment, start_new_session=True)
-    with suppress(OSError):  # this kernel does not
-        Path(f"/proc/{process.pid}/autogroup").write_text(str(NICENESS))
+    lower_session(process.pid, NICENESS)
     return process
+
+
+def lower_session(pid: int, niceness: int) -> None:
+    """Linux may share the cores equally between sessions, and nodes have their own. So `nice` alone does not put them first."""
+    with suppress(OSError):  # this kernel does not
+        Path(f"/proc/{pid}/autogroup").write_text(str(niceness))
 
 
 def main(arguments: list[str]) -> int:

@@ -1,8 +1,10 @@
 """The Makefile, as a newcomer uses it."""
 
+import os
 import re
 import subprocess
 from contextlib import suppress
+from pathlib import Path
 from threading import Event
 from types import SimpleNamespace
 
@@ -11,6 +13,7 @@ import pytest
 
 from chronik._packages import CHECKOUT
 from tests import release_check
+from tests.conditions import WAIT_S
 
 
 def test_help_lists_each_target_once_in_a_group():
@@ -27,6 +30,7 @@ def folder(tmp_path, monkeypatch):
     recipes = {
         "good": "test $(SIZE)$(SEED) = 7; echo 'SKIPPED [1] a.py: it is for Windows'",
         "bad": "false",
+        "modest": "until grep 'nice 10' /proc/self/autogroup; do sleep 0.1; done",
         "absent": "@echo SKIPPED: needs java",
         "hanging": "sleep 300 & echo $$! > new; mv new pid; wait",
     }
@@ -59,6 +63,14 @@ def test_the_two_parts_of_the_release_check_have_each_check_once():
     assert checks("mutants", "windows") == ["mutants", "test-windows"]
     with pytest.raises(SystemExit, match="no check is named part-3"):
         checks("part-1", "part-3")
+
+
+@pytest.mark.skipif(not Path("/proc/self/autogroup").exists() or os.geteuid() != 0, reason="needs root, and a kernel that groups sessions")
+def test_a_computing_check_gives_way_to_the_sessions_of_nodes(folder, monkeypatch):
+    monkeypatch.setattr(release_check, "CHECK_S_MAX", WAIT_S)
+    own = Path("/proc/self/autogroup").read_text()
+    assert release_check.run_all(["modest"], [], [], Event(), folder) == 0
+    assert Path("/proc/self/autogroup").read_text() == own
 
 
 def test_a_check_that_hangs_is_ended_and_the_others_still_run(folder, monkeypatch, capsys):
