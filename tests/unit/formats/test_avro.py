@@ -90,7 +90,9 @@ CASES = {
     "unknown_logical": Case(logical("long", "date"), 5, "5", 5),
 }
 ALL = record(**{name: case.schema for name, case in CASES.items()})
-ALL_DATA = written(ALL, {name: case.value for name, case in CASES.items()})
+FOR_FASTAVRO = {name: case.value for name, case in CASES.items()} | {"duration": SPAN}
+"""Its older versions take a duration only as bytes."""
+ALL_DATA = written(ALL, FOR_FASTAVRO)
 Letter = Enum("Letter", {"A": "A", "B": "B"})
 Inner = make_dataclass("Inner", [("a", int)])
 T = TypeVar("T")
@@ -103,7 +105,7 @@ class Page(Generic[T]):
 
 def alone(name):
     schema = record(v=CASES[name].schema)
-    return Fronts("AVRO", schema), written(schema, {"v": CASES[name].value})
+    return Fronts("AVRO", schema), written(schema, {"v": FOR_FASTAVRO[name]})
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -206,6 +208,8 @@ def test_damaged_data_is_refused_or_read_as_by_fastavro():
             found = fronts.topic(dict, data)
             expected = fastavro.schemaless_reader(BytesIO(data), ALL)
             del found["fixed_decimal"], expected["fixed_decimal"]  # fastavro rounds it to its precision
+            if isinstance(expected["duration"], bytes):  # from an older fastavro
+                del found["duration"], expected["duration"]
             assert spelled(found) == spelled(expected)
             compared += 1
     assert compared > 50
