@@ -182,12 +182,14 @@ class SharePump:
             link.session = ShareSession(link.channel, self._group, self._member, self._holdings.calls)
             with self._lock:
                 self._holdings.repeat_all(link.sources, now_s)
-        return self._send_due(link, link.session, now_s)
+        due_s = self._send_due(link, link.session, now_s)
+        fetch_at_s = link.session.fetch_at_s
+        return min(due_s, fetch_at_s) if now_s < fetch_at_s else due_s
 
     def _send_due(self, link: _Link, session: ShareSession, now_s: float) -> float:
         """A fetch waits for verdicts that are due soon, unless the jobs run low."""
         with self._lock:
-            asked = self._portion(link, session)
+            asked = self._portion(link, session) if now_s >= session.fetch_at_s else 0
             due_s = self._holdings.next_due_s(link.sources)
             has_verdicts = due_s < inf
             are_verdicts_due = now_s >= due_s

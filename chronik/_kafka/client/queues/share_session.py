@@ -15,6 +15,10 @@ from chronik._kafka.sharing import CLOSE, EPOCH_MAX, OPEN, PREFETCH, CallRules, 
 
 WAIT_MS = 500
 RESPONSE_BYTES = 4 << 20
+QUIET_S = 0.005
+HEAD_START_S = 0.002
+"""A fetch that has waited for `QUIET_S` and was not filled has emptied its queue. The next one waits this long, so that it does not take the GIL
+and a core from the jobs that are starting."""
 
 Acknowledgement = tuple[Job, Verdict]
 """A job, and the verdict that was sent for it."""
@@ -43,13 +47,14 @@ class _Sent(NamedTuple):
 class ShareSession:
     """All methods raise what `Connection` raises; the session is then unusable.
 
-    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none.
+    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none. `fetch_at_s`: the next one should not go earlier.
     """
 
     def __init__(self, channel: Channel, group: str, member: str, calls: CallRules) -> None:
         self._channel = channel
         self.is_fetching = False
         self.is_idle = False
+        self.fetch_at_s = 0.0
         self._group = group
         self._member = member
         self._calls = calls
@@ -128,7 +133,14 @@ class ShareSession:
             self._unpack(results, answer)
             self.is_fetching = False
             self.is_idle = not answer.jobs
+            self._plan_fetch(sent, len(answer.jobs))
         return answer
+
+    def _plan_fetch(self, last: _Sent, jobs: int) -> None:
+        now_s = monotonic()
+        has_waited_for_jobs = not last.acks and now_s - last.at_s >= QUIET_S  # with verdicts, it has also waited for their commit
+        if has_waited_for_jobs and 0 < jobs < last.asked:
+            self.fetch_at_s = now_s + HEAD_START_S
 
     def _unpack(self, results: dict[tuple[bytes, int], share_fetch.PartitionData], answer: Answer) -> None:
         for key, result in results.items():

@@ -1,0 +1,95 @@
+"""A job of a quiet queue starts before the next fetch is sent. The pump runs on a scripted leader and clock."""
+
+import logging
+from collections import deque
+from contextlib import nullcontext
+from math import inf
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from chronik._kafka.client.queues import share_pump, share_session
+from chronik._kafka.client.queues.share_holdings import Holdings, TopicIdPartition
+from chronik._kafka.client.queues.share_session import HEAD_START_S
+from chronik._kafka.client.retries import Backoff
+from chronik._kafka.protocol._generated import share_fetch
+from chronik._kafka.protocol._generated.share_acknowledge import ShareAcknowledgeRequest
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.reader import Record
+from chronik._kafka.sharing import Verdict
+
+SOURCE = TopicIdPartition("jobs", b"i" * 16, 0)
+PREFETCH = 4
+
+
+class Scene:
+    """A pump whose first fetch waits at the leader."""
+
+    def __init__(self, monkeypatch):
+        self.now_s = 100.0
+        self.requests = []
+        self.holdings = Holdings()
+        self.holdings.prefetch = PREFETCH
+        self.holdings.topics = frozenset(["jobs"])
+        self._channel = SimpleNamespace(is_ready=True, error=None, responses=deque(), send=self._send)
+        membership = Mock(changes=0, due_s=inf, leaders={SOURCE: SimpleNamespace(node=1)}, readable={SOURCE.topic_id})
+        monkeypatch.setattr(share_pump, "ShareMembership", lambda *_: membership)
+        for module in (share_pump, share_session):
+            monkeypatch.setattr(module, "monotonic", lambda: self.now_s)
+        shared = Mock()
+        shared.channels.open.return_value = self._channel
+        self._pump = share_pump.SharePump(
+            shared, "g", "m", Mock(), self.holdings, nullcontext(), Mock(), Mock(), Mock(), logging.getLogger(), Backoff()
+        )
+        self.step()
+
+    def _send(self, request, _):
+        self.requests.append(request)
+        return len(self.requests)
+
+    def step(self):
+        """Returns the kinds of the requests that were sent."""
+        before = len(self.requests)
+        self.due_s = self._pump.step(self.now_s)
+        return [type(request) for request in self.requests[before:]]
+
+    def respond(self, after_s, jobs):
+        self.now_s += after_s
+        partition = share_fetch.PartitionData(partition_index=0)
+        if jobs:
+            partition.records = bytes(build_batch([Record(0, 0, None, b"job")] * jobs, 0))
+            partition.acquired_records = [share_fetch.AcquiredRecords(first_offset=0, last_offset=jobs - 1, delivery_count=1)]
+        topic = share_fetch.ShareFetchableTopicResponse(topic_id=SOURCE.topic_id, partitions=[partition])
+        self._channel.responses.append((len(self.requests), share_fetch.ShareFetchResponse(responses=[topic])))
+
+
+@pytest.fixture
+def scene(monkeypatch):
+    return Scene(monkeypatch)
+
+
+def test_the_next_fetch_follows_the_head_start_although_the_job_still_runs(scene):
+    scene.respond(0.02, jobs=1)
+    assert scene.step() == []
+    assert scene.holdings.take().record.value == b"job"
+    assert scene.due_s == scene.now_s + HEAD_START_S
+
+    scene.now_s = scene.due_s
+    assert scene.step() == [share_fetch.ShareFetchRequest]
+    assert scene.due_s > scene.now_s
+
+
+def test_a_verdict_does_not_wait_for_it(scene):
+    scene.respond(0.02, jobs=1)
+    scene.step()
+    scene.holdings.settle(scene.holdings.take(), Verdict.ACCEPT, scene.now_s)
+    assert scene.step() == [ShareAcknowledgeRequest]
+    assert scene.due_s == scene.now_s + HEAD_START_S
+
+
+@pytest.mark.parametrize(("after_s", "jobs"), [(0.001, 1), (0.02, PREFETCH), (0.02, 0)], ids=["busy", "backlog", "empty"])
+def test_other_fetches_are_followed_at_once(scene, after_s, jobs):
+    scene.holdings.prefetch = 2 * PREFETCH
+    scene.respond(after_s, jobs)
+    assert scene.step() == [share_fetch.ShareFetchRequest]
