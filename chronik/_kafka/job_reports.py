@@ -1,6 +1,6 @@
 """The results of `client.queues.board`, as the command and the admin API publish them. Fields may be added, but never renamed or removed."""
 
-from __future__ import annotations
+# The annotations are not postponed: older versions of pydantic look for their names in the module of a subclass.
 
 from dataclasses import dataclass
 from typing import Literal
