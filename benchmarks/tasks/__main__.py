@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from importlib.util import find_spec
 from pathlib import Path
 from statistics import median, quantiles
 from tempfile import TemporaryDirectory
@@ -130,6 +131,8 @@ def main() -> None:
     parser.add_argument("--callers", type=int, default=4)
     parser.add_argument("--delayed", type=int, default=0, help="number of delayed tasks, such as 1000000")
     options = parser.parse_args()
+    if "redis" in options.brokers and find_spec("redis") is None:
+        parser.error("Celery needs the library redis for that broker: run `pip install redis`, or leave it out of --brokers")
     children = Children()
     children.guard()
     with TemporaryDirectory() as directory, ExitStack() as stack:
