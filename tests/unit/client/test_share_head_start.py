@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from chronik._kafka.client.queues import share_pump, share_session
-from chronik._kafka.client.queues.share_holdings import Holdings, TopicIdPartition
+from chronik._kafka.client.queues.share_holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.client.queues.share_session import HEAD_START_S
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.protocol._generated import share_fetch
@@ -46,6 +46,8 @@ class Scene:
 
     def _send(self, request, _):
         self.requests.append(request)
+        if isinstance(request, share_fetch.ShareFetchRequest):
+            self._fetch_id = len(self.requests)
         return len(self.requests)
 
     def step(self):
@@ -61,7 +63,7 @@ class Scene:
             partition.records = bytes(build_batch([Record(0, 0, None, b"job")] * jobs, 0))
             partition.acquired_records = [share_fetch.AcquiredRecords(first_offset=0, last_offset=jobs - 1, delivery_count=1)]
         topic = share_fetch.ShareFetchableTopicResponse(topic_id=SOURCE.topic_id, partitions=[partition])
-        self._channel.responses.append((len(self.requests), share_fetch.ShareFetchResponse(responses=[topic])))
+        self._channel.responses.append((self._fetch_id, share_fetch.ShareFetchResponse(responses=[topic])))
 
 
 @pytest.fixture
@@ -86,6 +88,24 @@ def test_a_verdict_does_not_wait_for_it(scene):
     scene.holdings.settle(scene.holdings.take(), Verdict.ACCEPT, scene.now_s)
     assert scene.step() == [ShareAcknowledgeRequest]
     assert scene.due_s == scene.now_s + HEAD_START_S
+
+
+def test_a_verdict_that_waits_for_others_does_not_prolong_it(scene):
+    holdings = scene.holdings
+    holdings.prefetch = 10
+    for offset in range(100, 107):
+        holdings.add(Job(SOURCE, Record(offset, 0, None, b"slow"), 1, scene.now_s), scene.now_s)
+        running = holdings.take()
+    scene.now_s += 0.02
+    holdings.settle(running, Verdict.ACCEPT, scene.now_s)
+    assert scene.step() == [ShareAcknowledgeRequest]
+
+    scene.respond(0.003, jobs=1)
+    assert scene.step() == []
+    holdings.settle(holdings.take(), Verdict.ACCEPT, scene.now_s)
+    assert scene.step() == []
+    scene.now_s += HEAD_START_S
+    assert scene.step() == [share_fetch.ShareFetchRequest]
 
 
 @pytest.mark.parametrize(("after_s", "jobs"), [(0.001, 1), (0.02, PREFETCH), (0.02, 0)], ids=["busy", "backlog", "empty"])

@@ -187,13 +187,14 @@ class SharePump:
         return min(due_s, fetch_at_s) if now_s < fetch_at_s else due_s
 
     def _send_due(self, link: _Link, session: ShareSession, now_s: float) -> float:
-        """A fetch waits for verdicts that are due soon, unless the jobs run low."""
+        """A fetch waits for verdicts that are due soon, unless the jobs run low or it has waited already."""
         with self._lock:
             asked = self._portion(link, session) if now_s >= session.fetch_at_s else 0
             due_s = self._holdings.next_due_s(link.sources)
             has_verdicts = due_s < inf
             are_verdicts_due = now_s >= due_s
-            is_fetch_due = asked and (not has_verdicts or self._holdings.is_half_empty)
+            has_waited = session.fetch_at_s > 0
+            is_fetch_due = asked and (not has_verdicts or has_waited or self._holdings.is_half_empty)
             if not is_fetch_due and not are_verdicts_due:
                 return due_s
             due = self._holdings.pop_due(link.sources, now_s) if are_verdicts_due else []

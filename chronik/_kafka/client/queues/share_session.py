@@ -17,8 +17,8 @@ WAIT_MS = 500
 RESPONSE_BYTES = 4 << 20
 QUIET_S = 0.005
 HEAD_START_S = 0.002
-"""A fetch that has waited for `QUIET_S` and was not filled has emptied its queue. The next one waits this long, so that it does not take the GIL
-and a core from the jobs that are starting."""
+"""A fetch that has waited for `QUIET_S` and was not filled has usually emptied its queue. The next one waits this long, so that it does not take
+the GIL and a core from the jobs that are starting."""
 
 Acknowledgement = tuple[Job, Verdict]
 """A job, and the verdict that was sent for it."""
@@ -47,7 +47,8 @@ class _Sent(NamedTuple):
 class ShareSession:
     """All methods raise what `Connection` raises; the session is then unusable.
 
-    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none. `fetch_at_s`: the next one should not go earlier.
+    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none.
+    `fetch_at_s`: when the next one should go, or 0 if it has no head start to wait for.
     """
 
     def __init__(self, channel: Channel, group: str, member: str, calls: CallRules) -> None:
@@ -90,6 +91,7 @@ class ShareSession:
         request.topics = topics
         request.forgotten_topics_data = forgotten
         self.is_fetching = records > 0
+        self.fetch_at_s = 0.0
         self._start(request, _Sent(share_fetch.ShareFetchResponse, by_source, records, monotonic()))
 
     def acknowledge(self, acks: Sequence[Acknowledgement]) -> None:
