@@ -39,7 +39,6 @@ WITH_NODES = (
     "containers",
     "test-long TESTS=tests/packaging",
     *(f"conformance SUITE={suite} ONLY='{parts}'" for suite, parts in PARTS_OF_SUITES.items()),
-    "test-windows",
     f"test-long TESTS='{' '.join(f'--ignore={folder}' for folder in IN_OTHER_CHECKS)}'",
     *(f"conformance SUITE={suite}" for suite in SUITES if suite not in PARTS_OF_SUITES),
     "chaos CYCLES=20",
@@ -51,8 +50,11 @@ WITH_NODES = (
     "commits COMMITS=1000000",
 )
 """The longest come first, so that the lanes end together."""
-ALONE = ("test-all", "disk-full SECONDS=30", "networks ROUNDS=16", "fuzz REQUESTS=50000 FRAMES=10000")
-PARTS = {"part-1": (*COMPUTING, *WITH_NODES), "part-2": ALONE}
+UNDER_WINE = "test-windows"
+"""Beside other checks, its nodes need over a minute to start, and it cannot reserve their ports."""
+LAST = ("test-all", "disk-full SECONDS=30", "networks ROUNDS=16", "fuzz REQUESTS=50000 FRAMES=10000")
+ALONE = (UNDER_WINE, *LAST)
+PARTS = {"part-1": (*COMPUTING, *WITH_NODES, UNDER_WINE), "part-2": LAST}
 """For a machine that is free for only two hours at a time."""
 NICENESS = 10
 LOG_NAME_MAX = 60
