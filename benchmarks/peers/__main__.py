@@ -4,10 +4,11 @@ It needs `redis-server`, PostgreSQL, and `pip install 'dramatiq[redis]' arq proc
 its defaults and once with `appendfsync always`. PostgreSQL has one with its defaults, which include fsync. The queues take turns in each round:
 
 1. 50 callers in one process send empty jobs for some seconds, while no worker runs.
-2. One worker process starts, and handles that backlog, up to 100 jobs at once. Its rate counts from the first job to the last.
-3. One caller sends about 50 jobs a second to that worker. The time to the start is the median from the call to the job's first line.
+2. One worker process starts, and handles that backlog, up to 100 jobs at once. Its rate counts from the start of the first job to that of the last.
+3. One caller sends jobs to a new worker, and sleeps 20 ms after each. The time to the start is the median from the call to the job's first line.
 
-The peers are set up for speed: Dramatiq and arq poll every 2 ms, where their defaults go up to 1,000 and 500 ms, and none keeps or logs results.
+The peers are set up for speed: in step 3, Dramatiq polls every millisecond and arq every 2 ms, where their defaults go up to 1,000 and 500 ms.
+None keeps or logs results. `chronik-threads` and Dramatiq use plain functions and threads, and the others asyncio.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ import json
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -33,8 +35,9 @@ from benchmarks.systems.base import StartError, log_tail, wait_until
 CALLERS = 50
 PAUSE_S = 0.02
 PATIENCE_S = 600.0
+WARM_UP_S = 1.0
 SETTLE_S = 1.0
-"""For the last acknowledgements of a backlog."""
+"""For the last acknowledgements of a worker."""
 BACKLOG_TARGET = 5.0
 START_TARGET = 0.5
 
@@ -58,16 +61,28 @@ class Bench:
         backlog, sent_s, caller_s = self._send(seconds, CALLERS, 0)
         store_s = usage(self._store.pids()).cpu_s - before_s
         figures = {"sends/s": len(backlog) / sent_s, "send: caller µs": 1e6 * caller_s / len(backlog), "send: store µs": 1e6 * store_s / len(backlog)}
-        with self._log.open("ab") as log:
-            worker = self._children.start([sys.executable, *self._queue.worker], output=log, environment=self._variables)
-        try:
+        with self._worker({}) as worker:
             figures |= self._handle(backlog, worker)
+        with self._worker(self._queue.when_idle) as worker:
+            self._time_starts(WARM_UP_S, worker)
+            figures["start ms"] = 1000 * self._time_starts(seconds, worker)
+        return figures
+
+    @contextmanager
+    def _worker(self, variables: Mapping[str, str]) -> Iterator[subprocess.Popen[bytes]]:
+        with self._log.open("ab") as log:
+            worker = self._children.start([sys.executable, *self._queue.worker], output=log, environment={**self._variables, **variables})
+        try:
+            yield worker
             time.sleep(SETTLE_S)
-            single, _, _ = self._send(seconds, 1, PAUSE_S)
-            self._wait_for(single, len(single), worker)
         finally:
             self._children.stop(worker)
-        return figures | {"start ms": 1000 * median(self._journal.begun[number] - self._journal.sent[number] for number in single)}
+
+    def _time_starts(self, seconds: float, worker: subprocess.Popen[bytes]) -> float:
+        """Returns the median, in seconds."""
+        single, _, _ = self._send(seconds, 1, PAUSE_S)
+        self._wait_for(single, len(single), worker)
+        return median(self._journal.begun[number] - self._journal.sent[number] for number in single)
 
     def _send(self, seconds: float, callers: int, pause_s: float) -> tuple[range, float, float]:
         """Returns the numbers of the jobs, and the caller's seconds and CPU seconds."""
@@ -109,7 +124,7 @@ def report(rounds: dict[str, list[Figures]]) -> None:
     print("\n| |", " | ".join(names), "|\n|---|" + "---:|" * len(names))
     for queue, results in rounds.items():
         print(f"| {queue} |", " | ".join(f"{median(one[name] for one in results):,.1f}" for name in names), "|")
-    peers = [queue for queue in rounds if queue != "chronik"]
+    peers = [queue for queue in rounds if not queue.startswith("chronik")]
     durable = [queue for queue in peers if QUEUES[queue].has_fsync]
     if "chronik" not in rounds or not durable:
         return

@@ -25,13 +25,17 @@ class Store(NamedTuple):
 
 
 class Queue(NamedTuple):
-    """`module`: has the job, and sends it. `worker`: the arguments of Python. `has_fsync`: a send returns only after an fsync."""
+    """`module`: has the job, and sends it. `worker`: the arguments of Python. `has_fsync`: a send returns only after an fsync.
+
+    `when_idle`: further variables for the worker of single jobs, which would slow down that of a backlog.
+    """
 
     store: Callable[[Children, Path], AbstractContextManager[Store]]
     module: str
     worker: Sequence[str]
     has_fsync: bool
     variables: Mapping[str, str] = {}
+    when_idle: Mapping[str, str] = {}
 
 
 @contextmanager
@@ -59,12 +63,20 @@ def _postgres(_children: Children, _folder: Path) -> Iterator[Store]:
         yield Store(server.url(), lambda: [one.pid for one in server.processes()])
 
 
+def _handler(name: str) -> Queue:
+    module = f"{_PACKAGE}.{name}"
+    return Queue(_chronik, module, [str(Path(sys.executable).with_name("chronik")), "run", module], has_fsync=True)
+
+
 def _dramatiq(has_fsync: bool) -> Queue:
-    """Its default of 8 threads with a large prefetch handles empty jobs faster than 100 threads or greenlets. An idle worker polls every 2 ms."""
+    """Its default of 8 threads with a large prefetch handles empty jobs faster than 100 threads or greenlets.
+
+    The short timeout makes it poll every millisecond, but also wakes its other threads that often.
+    """
     module = f"{_PACKAGE}.with_dramatiq"
     worker = [str(Path(sys.executable).with_name("dramatiq")), module, "--processes", "1"]
-    variables = {"dramatiq_worker_timeout": "2", "dramatiq_queue_prefetch": str(2 * CONCURRENCY)}
-    return Queue(partial(_redis, has_fsync=has_fsync), module, worker, has_fsync, variables)
+    variables = {"dramatiq_queue_prefetch": str(2 * CONCURRENCY)}
+    return Queue(partial(_redis, has_fsync=has_fsync), module, worker, has_fsync, variables, when_idle={"dramatiq_worker_timeout": "2"})
 
 
 def _arq(has_fsync: bool) -> Queue:
@@ -73,7 +85,8 @@ def _arq(has_fsync: bool) -> Queue:
 
 
 QUEUES = {
-    "chronik": Queue(_chronik, f"{_PACKAGE}.with_chronik", [str(Path(sys.executable).with_name("chronik")), "run", f"{_PACKAGE}.with_chronik"], True),
+    "chronik": _handler("with_chronik"),
+    "chronik-threads": _handler("with_chronik_threads"),
     "dramatiq": _dramatiq(has_fsync=False),
     "dramatiq-fsync": _dramatiq(has_fsync=True),
     "arq": _arq(has_fsync=False),
