@@ -66,7 +66,7 @@ format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-PORTABLE := $(addprefix -p ,chronik wal raft broker admin_api gateway cli) --follow-imports silent --exclude '(cli/workers|admin_api/local)\.py'
+PORTABLE := $(addprefix -p ,chronik wal raft broker admin_api gateway cli) --follow-imports silent --exclude '(cli/workers|admin_api/local|broker/network/(balancing|shared_socket))\.py'
 
 # Check format, lint, types, layers and generated code.
 check: $(STAMP)

@@ -12,7 +12,6 @@ import mmap
 import os
 import socket
 import struct
-import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -20,8 +19,6 @@ from typing import NamedTuple
 from broker.config import LEAST_CONNECTIONS, WORKERS_MAX, WorkersConfig
 from broker.network.shared_socket import SharedSocket
 from wal.system import is_readable
-
-assert sys.platform == "linux"
 
 log = logging.getLogger("chronik_server")
 

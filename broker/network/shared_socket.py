@@ -13,7 +13,6 @@ import logging
 import os
 import selectors
 import socket
-import sys
 import time
 import zlib
 from collections.abc import Callable, Iterator
@@ -21,8 +20,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from wal.system import socket_address
-
-assert sys.platform == "linux"
 
 log = logging.getLogger("chronik_server")
 
