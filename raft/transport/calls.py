@@ -10,7 +10,8 @@ import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 import grpc
 
@@ -112,23 +113,31 @@ class CallServer:
         return bytes(answer.SerializeToString())
 
 
-class _Open(NamedTuple):
+@dataclass(eq=False, slots=True)
+class _Open:
     """A channel. It reconnects with the certificates that it was opened with, `pem`."""
 
     channel: grpc.aio.Channel
     login: ChannelLogin
     pem: Pem | None
+    sessions_before: int  # the count in `Registry.sessions_opened` when the channel was opened
+    calls: int = 0  # that run
 
 
 class CallClient:
-    """One channel per address, opened at the first call. Above CHANNELS_MAX the least recently used one is closed."""
+    """One channel per address, opened at the first call. Above CHANNELS_MAX the least recently used one is retired.
 
-    __slots__ = ("_channels", "_config", "_registry")
+    So is one that is older than the control session to its node. After a cut or a restart, it may wait for seconds in the timers of TCP or grpcio,
+    although the node counts as reachable again. A retired channel gets no new calls, and is closed when its last one ends.
+    """
+
+    __slots__ = ("_channels", "_config", "_registry", "_retired")
 
     def __init__(self, registry: Registry, config: NetworkConfig) -> None:
         self._registry = registry
         self._config = config
         self._channels: OrderedDict[str, _Open] = OrderedDict()
+        self._retired: set[_Open] = set()
 
     async def call(self, address: str, method: str, payload: bytes, timeout_ms: int) -> bytes:
         """Return the payload of the response. Raises RemoteError for an error response, UnreachableError if there is none."""
@@ -143,8 +152,9 @@ class CallClient:
             payload=payload,
         ).SerializeToString()
         opened = await self._channel(address)
-        channel, login, _ = opened
+        channel, login = opened.channel, opened.login
         call = channel.unary_unary(CALL_METHOD, request_serializer=same_bytes, response_deserializer=same_bytes)
+        opened.calls += 1
         try:
             data = await (call(request, timeout=timeout_ms / 1000) if self._config.login is None else _logged_in(call, request, login, timeout_ms))
         except TimeoutError:
@@ -152,9 +162,11 @@ class CallClient:
         except grpc.aio.AioRpcError as error:
             self._registry.failures[address] = f"{error.code().name}: {error.details()}"
             if error.code() is grpc.StatusCode.UNAVAILABLE and self._channels.get(address) is opened and self._is_outdated(opened):
-                del self._channels[address]
-                await channel.close(self._config.request_timeout_ms / 1000)
+                self._retire(address)
             raise _translated(error, address, method, timeout_ms) from None
+        finally:
+            opened.calls -= 1
+            await self._close_unused()
         self._registry.failures.pop(address, None)
         try:
             answer = parse(classes.CallResponse, data)
@@ -167,8 +179,9 @@ class CallClient:
         return bytes(answer.payload)
 
     async def close(self) -> None:
-        channels = list(self._channels.values())
+        channels = [*self._channels.values(), *self._retired]
         self._channels.clear()
+        self._retired.clear()
         await asyncio.gather(*(opened.channel.close(None) for opened in channels))
 
     def _is_outdated(self, opened: _Open) -> bool:
@@ -179,19 +192,31 @@ class CallClient:
         return self._config.channel_pem() if self._config.channel_pem is not None else None
 
     async def _channel(self, address: str) -> _Open:
+        sessions = self._registry.sessions_opened[address]
         found = self._channels.get(address)
-        if found is None:
-            pem = self._pem()
-            channel = await open_channel(address, self._config)
-            found = self._channels.setdefault(address, _Open(channel, ChannelLogin(channel, self._config), pem))
-            if found.channel is not channel:  # another call was faster
-                await channel.close(None)
-            if len(self._channels) > CHANNELS_MAX:
-                _, oldest = self._channels.popitem(last=False)
-                await oldest.channel.close(self._config.request_timeout_ms / 1000)
-        else:
+        if found is not None and found.sessions_before == sessions:
             self._channels.move_to_end(address)
+            return found
+        self._retire(address)
+        pem = self._pem()
+        channel = await open_channel(address, self._config)
+        opened = _Open(channel, ChannelLogin(channel, self._config), pem, sessions)
+        found = self._channels.setdefault(address, opened)
+        if found is not opened:  # another call was faster
+            self._retired.add(opened)
+        if len(self._channels) > CHANNELS_MAX:
+            self._retire(next(iter(self._channels)))
         return found
+
+    def _retire(self, address: str) -> None:
+        if address in self._channels:
+            self._retired.add(self._channels.pop(address))
+
+    async def _close_unused(self) -> None:
+        unused = {opened for opened in self._retired if not opened.calls}
+        self._retired -= unused
+        for opened in unused:
+            await opened.channel.close(None)
 
 
 async def _logged_in(call: Any, request: bytes, login: ChannelLogin, timeout_ms: int) -> Any:

@@ -247,6 +247,8 @@ class PeerLink:
             session.stream = None if self._compresses else call
         self._complaint = ""
         registry.failures.pop(self._address, None)
+        if self._lane is Lane.CONTROL:
+            registry.sessions_opened[self._address] += 1
         reason, refused = "the connection is closed, because the peer was removed or has a new address", False
         is_fallback = self._config.stream_on_loop and not isinstance(call, Stream)
         try:

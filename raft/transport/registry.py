@@ -7,6 +7,7 @@ handler gets `open` and `lost` alternately. Loop thread only.
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable
 
 from chronik._base.errors import DataDirectoryError
@@ -46,6 +47,7 @@ class Registry:
         "outgoing",
         "removed",
         "saved_bytes",
+        "sessions_opened",
         "stopping",
     )
 
@@ -56,6 +58,7 @@ class Registry:
         self.removed: frozenset[int] = frozenset()
         self.stopping = False
         self.failures: dict[str, str] = {}  # by address: why the last attempt to open a session or to call has failed
+        self.sessions_opened: Counter[str] = Counter()  # by address: our control sessions since the start
         self.saved_bytes = 0  # by compression, in all sessions since the start
         self.outgoing: tuple[dict[int, Session], dict[int, Session]] = ({}, {})
         self.incoming: tuple[dict[int, Session], dict[int, Session]] = ({}, {})

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 
 import grpc
 import pytest
 
 from chronik._base.errors import DataDirectoryError
+from raft.api import Lane
 from raft.core.cluster_id import next_recovery
 from raft.transport import calls
 from raft.transport import chronik_cluster_pb2 as pb
@@ -22,8 +24,9 @@ from raft.transport.options import (
     UnreachableError,
     channel_options,
 )
+from tests.conditions import until
 from tests.grpc_stubs import chronik_cluster_pb2_grpc as rpc
-from tests.unit.raft.transport.harness import CLUSTER, Node, introduce
+from tests.unit.raft.transport.harness import CLUSTER, CONFIG, Node, connected, introduce
 
 MakeNode = Callable[..., Node]
 
@@ -126,6 +129,54 @@ async def test_calls_work_as_soon_as_the_node_has_started(make_node: MakeNode) -
             await asyncio.sleep(0.05)
     else:
         pytest.fail("the node was never reached again")
+
+
+async def connect(*nodes):
+    for node in nodes:
+        node.network.attach(node.recorder)
+    introduce(*nodes)
+    await connected(*nodes)
+
+
+async def test_the_first_call_after_a_new_session_succeeds(make_node):
+    """The channel of the failed call would wait for a minute."""
+    one = await started(make_node, 1, config=replace(CONFIG, backoff_min_ms=60_000, backoff_max_ms=60_000))
+    two = await started(make_node, 2)
+    await two.network.stop()
+    with pytest.raises(UnreachableError):
+        await one.network.call(two.address, "echo", b"", 60_000)
+    await connect(one, await started(make_node, 2, port=two.network.port))
+    assert await one.network.call(2, "echo", b"x", 60_000) == b"1:x"
+
+
+@pytest.mark.parametrize("ending", ["answered", "cancelled", "stopped"])
+async def test_a_replaced_channel_stays_open_as_long_as_its_call_runs(make_node, ending):
+    one, two = await started(make_node, 1), await started(make_node, 2)
+    await connect(one, two)
+    entered, leave = asyncio.Event(), asyncio.Event()
+
+    async def wait(_sender, _payload):
+        entered.set()
+        await leave.wait()
+        return b"done"
+
+    two.network.serve("wait", wait)
+    running = asyncio.create_task(one.network.call(2, "wait", b"", 60_000))
+    await entered.wait()
+    old = one.network._call_client._channels[two.address].channel
+    two.network.end_incoming(1, Lane.CONTROL)
+    await until(lambda: one.recorder.opened(2, True) == 3, "a new session")
+    assert await one.network.call(2, "echo", b"x", 60_000) == b"1:x"
+    assert old.get_state() is grpc.ChannelConnectivity.READY
+    if ending == "answered":
+        leave.set()
+        assert await running == b"done"
+    elif ending == "cancelled":
+        running.cancel()
+    else:
+        await one.network.stop()
+    await asyncio.gather(running, return_exceptions=True)
+    assert old.get_state() is grpc.ChannelConnectivity.SHUTDOWN
 
 
 @pytest.mark.parametrize(
