@@ -12,6 +12,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
+from weakref import WeakValueDictionary
 
 import grpc
 
@@ -131,13 +132,14 @@ class CallClient:
     although the node counts as reachable again. A retired channel gets no new calls, and is closed when its last one ends.
     """
 
-    __slots__ = ("_channels", "_config", "_registry", "_retired")
+    __slots__ = ("_channels", "_config", "_registry", "_retired", "_turns")
 
     def __init__(self, registry: Registry, config: NetworkConfig) -> None:
         self._registry = registry
         self._config = config
         self._channels: OrderedDict[str, _Open] = OrderedDict()
         self._retired: set[_Open] = set()
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by address, while a channel is opened
 
     async def call(self, address: str, method: str, payload: bytes, timeout_ms: int) -> bytes:
         """Return the payload of the response. Raises RemoteError for an error response, UnreachableError if there is none."""
@@ -192,21 +194,33 @@ class CallClient:
         return self._config.channel_pem() if self._config.channel_pem is not None else None
 
     async def _channel(self, address: str) -> _Open:
-        sessions = self._registry.sessions_opened[address]
-        found = self._channels.get(address)
-        if found is not None and found.sessions_before == sessions:
-            self._channels.move_to_end(address)
+        found = self._current(address)
+        if found is not None:
             return found
+        # Opening may need a connection of its own, so a burst of calls opens only one channel.
+        turn = self._turns.setdefault(address, asyncio.Lock())
+        try:
+            async with asyncio.timeout(self._config.connect_timeout_ms / 1000), turn:
+                return self._current(address) or await self._open(address)
+        except TimeoutError:
+            raise UnreachableError(f"no connection to {address} within {self._config.connect_timeout_ms} ms", unknown=False) from None
+
+    def _current(self, address: str) -> _Open | None:
+        found = self._channels.get(address)
+        if found is None or found.sessions_before != self._registry.sessions_opened[address]:
+            return None
+        self._channels.move_to_end(address)
+        return found
+
+    async def _open(self, address: str) -> _Open:
         self._retire(address)
+        sessions = self._registry.sessions_opened[address]
         pem = self._pem()
         channel = await open_channel(address, self._config)
-        opened = _Open(channel, ChannelLogin(channel, self._config), pem, sessions)
-        found = self._channels.setdefault(address, opened)
-        if found is not opened:  # another call was faster
-            self._retired.add(opened)
+        opened = self._channels[address] = _Open(channel, ChannelLogin(channel, self._config), pem, sessions)
         if len(self._channels) > CHANNELS_MAX:
             self._retire(next(iter(self._channels)))
-        return found
+        return opened
 
     def _retire(self, address: str) -> None:
         if address in self._channels:

@@ -23,7 +23,7 @@ from raft.transport import client, front, loop_calls
 from raft.transport.headers import request_headers
 from raft.transport.login import ChannelLogin
 from raft.transport.loop_calls import LoopCalls, NotGreetedError
-from raft.transport.options import CALL_METHOD, EXCHANGE_METHOD, KEY_PROOF, MESSAGE_SIZE_MAX_BYTES
+from raft.transport.options import CALL_METHOD, EXCHANGE_METHOD, KEY_PROOF, MESSAGE_SIZE_MAX_BYTES, UnreachableError
 from raft.transport.relay import relay
 from raft.transport.stream import Stream
 from tests.certificates import expire, make_authority, make_certificate
@@ -405,3 +405,24 @@ async def test_another_kind_of_server_is_explained(make_node):
         await until(lambda: node.network._registry.failures.get(address, "").startswith("UNAVAILABLE: failed to connect"), "grpcio's reason")
         node.network.set_peers({})
     assert node.recorder.events == []
+
+
+async def test_a_burst_of_calls_fetches_the_certificate_once(make_node, authority):
+    fetched = []
+
+    def name_of(certificate):
+        fetched.append(certificate)
+        return name_in(certificate)
+
+    config = replace(with_tls(authority), name_in_certificate=name_of, connect_timeout_ms=60_000)
+    one, two = await started(make_node, config, config)
+    assert await asyncio.gather(*(one.network.call(two.address, "echo", b"x", 60_000) for _ in range(200))) == [b"x"] * 200
+    assert len(fetched) == 1
+
+
+async def test_calls_that_get_no_certificate_fail_as_not_executed(make_node, authority):
+    (one,) = await started(make_node, replace(with_tls(authority), name_in_certificate=name_in, connect_timeout_ms=50))
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        errors = await asyncio.gather(*(one.network.call(address, "echo", b"") for _ in range(20)), return_exceptions=True)
+    assert {(type(error), error.unknown) for error in errors} == {(UnreachableError, False)}
