@@ -19,7 +19,7 @@ from kafka import KafkaAdminClient
 from kafka import TopicPartition as Place
 
 from tests.conditions import WAIT_S
-from tests.integration.support import ADMIN, QUIET, BackgroundProducer, consume, disk_bytes, produce, producer_of, wait_known
+from tests.integration.support import ADMIN, QUIET, BackgroundProducer, consume, produce, producer_of, wait_known
 from tests.processes import ProcessCluster, wait_until
 
 MIB = 1 << 20
@@ -59,13 +59,18 @@ def copied(cluster: ProcessCluster) -> int:
     return metric(cluster, "chronik_replica_copied_bytes_total")
 
 
+def missing(cluster):
+    """The size of the files would not tell: a restart writes the segments since the last checkpoint again, and the old ones wait in the trash."""
+    return metric(cluster, "chronik_replica_missing_bytes")
+
+
 def check_rate(cluster: ProcessCluster, rate: int, size: int) -> None:
     """Wait until `size` more bytes are copied. That must take as long as `rate` says."""
     before, start = copied(cluster), time.monotonic()
     wait_until(f"{size} bytes to be copied", lambda: copied(cluster) >= before + size)
     size = copied(cluster) - before
     assert size <= rate * (time.monotonic() - start + 1) + MIB
-    assert metric(cluster, "chronik_replica_throttled") == 1 and metric(cluster, "chronik_replica_missing_bytes") > 0
+    assert metric(cluster, "chronik_replica_throttled") == 1 and missing(cluster) > 0
 
 
 @pytest.mark.timeout(900)
@@ -118,12 +123,12 @@ def test_a_copy_continues_after_kills_of_both_sides(cluster: ProcessCluster) -> 
         admin.alter_partition_reassignments({Place(TOPIC, 0): [4]})
         admin.close()
         for quarters, victim in ((1, cluster.nodes[4]), (2, cluster.nodes[3])):
-            wait_until(f"{quarters} quarters", lambda wanted=quarters * size // 4: disk_bytes(cluster.nodes[4], TOPIC) > wanted, 600)
+            wait_until(f"{quarters} quarters", lambda left=size - quarters * size // 4: 0 < missing(cluster) < left, 600)
             victim.kill()
             victim.start()
             victim.wait_ready()
             wait_until("the copy to continue", lambda: copied(cluster) > 0)
-            assert metric(cluster, "chronik_replica_missing_bytes") < size * (1.1 - quarters / 4), "it does not begin again"
+            assert missing(cluster) < size * (1.1 - quarters / 4), "it does not begin again"
             load.wait_for_more(100)
         cluster.wait_leader(TOPIC, 0, 4, 600)
     print(f"{size // MIB} MiB moved in {time.monotonic() - start:.0f} s, {len(load.acked)} records acknowledged meanwhile")
