@@ -33,7 +33,7 @@ _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _COMMITS_SEARCHED = 20
 _SAME_ROW = "t._partition = s._partition and t._offset = s._offset and (t._key is not distinct from s._key)"
 _KEEP_LOG = PostCommitHookProperties(cleanup_expired_logs=False)
-"""For appends. The commits that replace files clean it up."""
+"""For appends, because a clean-up lists the whole log. It follows each merge of files instead."""
 
 Batches = Iterable[pa.RecordBatch]
 
@@ -196,6 +196,7 @@ class Lake:
         filters = [(name, "=", value) for name, value in partition] or None
         with _flushing(self._table):
             self._table.optimize.compact(filters, target_size=target_bytes, max_concurrent_tasks=1, commit_properties=once)
+        _clean_up_log(self._table)
         if self.version != before + 1:
             self.load()
 
@@ -299,6 +300,13 @@ def _check_path(uri: str) -> None:
 
 def _is_computed(field: pa.Field) -> bool:
     return bool({_GENERATED, *DAY.metadata} & (field.metadata or {}).keys())
+
+
+def _clean_up_log(table: DeltaTable) -> None:
+    """Delete the expired versions, unless the table forbids it. By itself, deltalake 1.8 does so only in a commit that writes a checkpoint."""
+    is_allowed = table.metadata().configuration.get("delta.enableExpiredLogCleanup", "true").lower() == "true"
+    if is_allowed:
+        table.cleanup_metadata()
 
 
 def _quoted(name: str) -> str:

@@ -201,8 +201,11 @@ def test_since_is_only_for_a_new_table(scene):
     assert scene.rows("n") == [1, 2]
 
 
-def test_small_files_are_merged_and_the_position_outlives_the_log(scene):
+@pytest.mark.parametrize("keeps_log", [False, True])
+def test_small_files_are_merged_and_the_position_outlives_the_log(scene, keeps_log):
     settings = {"delta.checkpointInterval": "10", "delta.logRetentionDuration": "interval 0 seconds"}
+    if keeps_log:
+        settings["delta.enableExpiredLogCleanup"] = "false"
     DeltaTable.create(scene.path, pa.schema({"n": pa.int64()}), configuration=settings)
     export = scene.exporter()
     for n in range(55):
@@ -210,7 +213,7 @@ def test_small_files_are_merged_and_the_position_outlives_the_log(scene):
         export.catch_up()
     scene.export({"n": 55})
     assert len(live_files(LocalStore(scene.path))) < 32
-    assert not Path(scene.path, f"_delta_log/{1:020}.json").exists()
+    assert Path(scene.path, f"_delta_log/{1:020}.json").exists() == keeps_log
     assert scene.rows("n") == sorted(row["n"] for row in read_rows(LocalStore(scene.path))) == list(range(56))
 
 
