@@ -26,7 +26,6 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
-from kafka.errors import ReassignmentInProgressError
 
 from broker.metadata.operations.operations import UnregisterBroker
 from chronik._kafka.protocol._generated.list_partition_reassignments import ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse
@@ -180,9 +179,7 @@ class Rounds:
         client = KafkaAdminClient(bootstrap_servers=self.cluster.bootstrap.split(","))
         try:
             wanted = {TopicPartition(topic, partition): target for topic in topics for partition in range(PARTITIONS)}
-            end = time.monotonic() + 15
-            while ReassignmentInProgressError in (errors := client.alter_partition_reassignments(wanted)).values() and time.monotonic() < end:
-                time.sleep(0.2)  # a broker has not yet confirmed that its former replica is deleted
+            errors = client.alter_partition_reassignments(wanted)
         finally:
             client.close()
         assert errors == dict.fromkeys(wanted), f"the move to {target} was refused: {errors}"

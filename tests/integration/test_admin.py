@@ -293,13 +293,18 @@ def test_a_broker_that_was_away_deletes_its_old_replica_when_it_comes_back(clust
     node.start()
     cluster.wait_ready()
     wait_until("the deletion of the old replica", lambda: "left-behind-0: replica removed" in node.log.read_text())
-
-    def moved_back() -> bool:
-        return kafka_admin.alter_partition_reassignments({Place(topic, 0): [1, 2, 3]})[Place(topic, 0)] is None
-
-    wait_until("the removal to be confirmed", moved_back)
+    assert kafka_admin.alter_partition_reassignments({Place(topic, 0): [1, 2, 3]}) == {Place(topic, 0): None}
     wait_until("the end of the move back", lambda: not kafka_admin.list_partition_reassignments())
     assert len(read_all(cluster, topic, 1, 200)) == 200
+
+
+@pytest.mark.slow
+def test_a_move_can_be_undone_as_soon_as_it_has_ended(cluster, admin, kafka_admin):
+    topic = make_topic(cluster, admin, "undone", [[1, 2, 3]] * 10)
+    places = [Place(topic, number) for number in range(10)]
+    for replicas in ([1, 2], [1, 2, 3]):
+        assert kafka_admin.alter_partition_reassignments(dict.fromkeys(places, replicas)) == dict.fromkeys(places)
+        wait_until("the end of the move", lambda: not kafka_admin.list_partition_reassignments())
 
 
 @pytest.mark.slow

@@ -64,6 +64,8 @@ TIMEOUT_MS_MIN, TIMEOUT_MS_MAX = 100, 300_000
 """Clients choose timeouts. Without a limit, changes of clients that have long gone would wait for a lost majority, and be made when it returns."""
 INTERNAL_TIMEOUT_MS = 10_000
 """Timeout for the broker's own operations."""
+REMOVAL_WAIT_MS_MAX = 15_000
+"""How long a move back to a broker waits until that has deleted its former replica. Clients give up on a request after 30 s."""
 
 Call = Callable[[int, str, bytes, int], Awaitable[bytes]]
 """(node id, method, payload, timeout_ms) -> response. Raises OSError (ConnectionError, TimeoutError) if there is none."""
@@ -228,8 +230,25 @@ class Controller:
     async def alter_reassignments(
         self, items: Sequence[tuple[str, int, Sequence[int] | None]], timeout_ms: int, change_factor: bool = True
     ) -> Sequence[TopicResult]:
-        """`items`: (topic, partition, target replicas or None to cancel). Returns one result each."""
+        """`items`: (topic, partition, target replicas or None to cancel). Returns one result each.
+
+        A move has ended shortly before its former replicas are deleted. A move back waits for that, for at most half of the timeout.
+        """
+        began_ms = self._clock.now_ms()
+        patience_ms = min(timeout_ms // 2, REMOVAL_WAIT_MS_MAX)
         targets = tuple(Reassignment(topic, number, None if replicas is None else tuple(replicas)) for topic, number, replicas in items)
+        results = await self._reassign(targets, timeout_ms, change_factor)
+        while early := [index for index, result in enumerate(results) if result.error == ErrorCode.REASSIGNMENT_IN_PROGRESS]:
+            if self._clock.now_ms() + BACKOFF_MS_MAX > began_ms + patience_ms:
+                break
+            await sleep(self._clock, BACKOFF_MS_MAX)
+            remaining_ms = began_ms + timeout_ms - self._clock.now_ms()
+            repeated = await self._reassign(tuple(targets[index] for index in early), remaining_ms, change_factor)
+            for index, result in zip(early, repeated, strict=True):
+                results[index] = result
+        return results
+
+    async def _reassign(self, targets: tuple[Reassignment, ...], timeout_ms: int, change_factor: bool) -> list[TopicResult]:
         result = await self._submit_items(AlterReassignments(targets, change_factor), timeout_ms, ANONYMOUS)
         if result.error:
             return [TopicResult(ErrorCode(result.error), result.message)] * len(targets)

@@ -268,3 +268,34 @@ async def test_cancelled_submit_leaves_no_waiters(cluster: Cluster) -> None:
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
     assert not cluster.controllers[2]._waiters
+
+
+async def moved_from_broker_3(cluster):
+    """Returns the partitions of a topic whose replicas on broker 3 are not deleted yet."""
+    controller = cluster.controllers[1]
+    (created,) = await cluster.run(controller.create_topics([NewTopic("t", 3, 3)], 1_000, False))
+    for number in range(3):
+        await cluster.run(controller.alter_reassignments([("t", number, [1, 2])], 1_000))
+        await cluster.run(controller.settle_reassignment(created.topic.topic_id, number, [1, 2]))
+    return created.topic.partitions
+
+
+async def test_a_move_back_waits_until_the_former_replica_is_deleted(cluster):
+    partitions = await moved_from_broker_3(cluster)
+    wishes = [("t", 0, [2, 1]), ("t", 1, [1, 2, 3]), ("t", 2, [1, 2, 3])]
+    task = asyncio.ensure_future(cluster.controllers[2].alter_reassignments(wishes, 30_000))
+    await cluster.clock.until(task, 2_000)
+    assert not task.done()
+    await cluster.run(cluster.controllers[3].confirm_removals([partitions[2].group_id]))
+    assert [result.error for result in await cluster.run(_await(task))] == [0, ErrorCode.REASSIGNMENT_IN_PROGRESS, 0]
+    assert [one.replicas for one in cluster.replicas[2].machine.image.topics["t"].partitions] == [(2, 1), (1, 2), (1, 2, 3)]
+
+
+@pytest.mark.parametrize(("timeout_ms", "limit_ms"), [(0, 100), (4_000, 2_100), (300_000, 15_100)])
+async def test_a_move_back_to_a_broker_that_is_down_is_refused_in_time(cluster, timeout_ms, limit_ms):
+    await moved_from_broker_3(cluster)
+    entries = len(cluster.log)
+    (result,) = await cluster.run(cluster.controllers[2].alter_reassignments([("t", 0, [1, 2, 3])], timeout_ms), limit_ms)
+    assert result.error == ErrorCode.REASSIGNMENT_IN_PROGRESS
+    assert "Start it if it is down" in result.message
+    assert len(cluster.log) == entries
