@@ -1,7 +1,8 @@
 """Chronik's handlers beside Dramatiq, arq and Procrastinate: `python -m benchmarks.peers`.
 
-It needs `redis-server`, PostgreSQL, and `pip install 'dramatiq[redis]' arq procrastinate hiredis`. Chronik has three nodes. Redis has one, once with
-its defaults and once with `appendfsync always`. PostgreSQL has one with its defaults, which include fsync. The queues take turns in each round:
+It needs `redis-server`, PostgreSQL, and `pip install 'dramatiq[gevent,redis]' arq procrastinate hiredis`. Chronik has three nodes.
+Redis has one, once with its defaults and once with `appendfsync always`. PostgreSQL has one with its defaults, which include fsync.
+The queues take turns in each round:
 
 1. 50 callers in one process send empty jobs for some seconds, while no worker runs.
 2. One worker process starts, and handles that backlog, up to 100 jobs at once. Its rate counts from the start of the first job to that of the last.
@@ -9,6 +10,7 @@ its defaults and once with `appendfsync always`. PostgreSQL has one with its def
 
 The peers are set up for speed: in step 3, Dramatiq polls every millisecond and arq every 2 ms, where their defaults go up to 1,000 and 500 ms.
 None keeps or logs results. `chronik-threads` and Dramatiq use plain functions and threads, and the others asyncio.
+The worker of `dramatiq-gevent` has greenlets in place of threads.
 """
 
 from __future__ import annotations

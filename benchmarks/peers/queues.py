@@ -68,13 +68,13 @@ def _handler(name: str) -> Queue:
     return Queue(_chronik, module, [str(Path(sys.executable).with_name("chronik")), "run", module], has_fsync=True)
 
 
-def _dramatiq(has_fsync: bool) -> Queue:
-    """Its default of 8 threads with a large prefetch handles empty jobs faster than 100 threads or greenlets.
+def _dramatiq(has_fsync: bool, program: str = "dramatiq", threads: int = 8) -> Queue:
+    """Its default of 8 threads with a large prefetch handles empty jobs faster than 100 threads. Greenlets gain only without fsync.
 
     The short timeout makes it poll every millisecond, but also wakes its other threads that often.
     """
     module = f"{_PACKAGE}.with_dramatiq"
-    worker = [str(Path(sys.executable).with_name("dramatiq")), module, "--processes", "1"]
+    worker = [str(Path(sys.executable).with_name(program)), module, "--processes", "1", "--threads", str(threads)]
     variables = {"dramatiq_queue_prefetch": str(2 * CONCURRENCY)}
     return Queue(partial(_redis, has_fsync=has_fsync), module, worker, has_fsync, variables, when_idle={"dramatiq_worker_timeout": "2"})
 
@@ -89,6 +89,7 @@ QUEUES = {
     "chronik-threads": _handler("with_chronik_threads"),
     "dramatiq": _dramatiq(has_fsync=False),
     "dramatiq-fsync": _dramatiq(has_fsync=True),
+    "dramatiq-gevent": _dramatiq(has_fsync=False, program="dramatiq-gevent", threads=CONCURRENCY),
     "arq": _arq(has_fsync=False),
     "arq-fsync": _arq(has_fsync=True),
     "procrastinate": Queue(_postgres, f"{_PACKAGE}.with_procrastinate", ["-m", f"{_PACKAGE}.with_procrastinate"], True),
