@@ -8,7 +8,7 @@ from typing import Annotated, Any
 from pydantic import BaseModel, Field
 
 from admin_api.models import Request
-from chronik._kafka.job_reports import Action, JobFacts, State
+from chronik._jobs.reports import Action, JobFacts, State
 
 Name = Annotated[str, Field(min_length=1, max_length=8_000)]
 

@@ -16,7 +16,7 @@ from admin_api.models import ErrorReport
 from admin_api.proxy import Proxy
 from admin_api.rules import AS_CLIENT, CHANGE_AS_CLIENT, needs
 from broker.node.parts.refused import Refused
-from chronik._kafka.job_reports import JobOutcome, JobSummary, PauseOutcome
+from chronik._jobs.reports import JobOutcome, JobSummary, PauseOutcome
 
 
 def job_routes(gate: Gate, proxy: Proxy) -> APIRouter:

@@ -28,11 +28,11 @@ from benchmarks.systems.chronik import Chronik
 from broker.partition.runs import Run
 from broker.partition.shares import Change, ShareCommand, ShareLog
 from broker.shares.ledger import Ledger
+from chronik._jobs.client.unfinished import JobList, Place, Selection
+from chronik._jobs.delays import DELIVER_AT
+from chronik._jobs.queries import JobState
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
-from chronik._kafka.client.queues.jobs import JobList, Place, Selection
-from chronik._kafka.holds import HOLD_HEADER
-from chronik._kafka.jobs import JobState
 
 DAY_MS = 86_400_000
 SAMPLES = 300
@@ -58,7 +58,7 @@ class Queue:
         producer, random, tomorrow_ms = Producer({**self._settings, "linger.ms": 100}), Random(count), int(1000 * time.time()) + DAY_MS
         for start in range(0, count, 50_000):
             for _ in range(min(50_000, count - start)):
-                producer.produce(self._name, bytes(100), headers={HOLD_HEADER: str(tomorrow_ms + random.randrange(DAY_MS))})
+                producer.produce(self._name, bytes(100), headers={DELIVER_AT: str(tomorrow_ms + random.randrange(DAY_MS))})
             if producer.flush(120):
                 raise StartError("the nodes did not take the jobs")
             self.job_s()
@@ -70,7 +70,7 @@ class Queue:
             running = pool.submit(work)
             while not running.done():
                 start = time.perf_counter()
-                self._producer.produce(self._name, b"job", headers={HOLD_HEADER: str(int(1000 * time.time()) + DAY_MS)})
+                self._producer.produce(self._name, b"job", headers={DELIVER_AT: str(int(1000 * time.time()) + DAY_MS)})
                 self._producer.flush(120)
                 longest_s = max(longest_s, time.perf_counter() - start)
             running.result()
@@ -79,7 +79,7 @@ class Queue:
     def job_s(self, delay_ms: int = 0) -> float:
         """Seconds from sending a job to receiving it."""
         start = time.perf_counter()
-        self._producer.produce(self._name, b"job", headers={HOLD_HEADER: str(int(1000 * time.time()) + delay_ms)} if delay_ms else {})
+        self._producer.produce(self._name, b"job", headers={DELIVER_AT: str(int(1000 * time.time()) + delay_ms)} if delay_ms else {})
         wait_until("a job", lambda: any(not job.error() for job in self._worker.poll(0.1)), 120, 0)
         seconds = time.perf_counter() - start
         self._worker.commit_sync()

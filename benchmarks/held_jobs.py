@@ -16,9 +16,9 @@ from confluent_kafka import Producer, ShareConsumer
 from benchmarks.processes import Children
 from benchmarks.systems.base import StartError, wait_until
 from benchmarks.systems.chronik import Chronik
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
-from chronik._kafka.holds import HOLD_HEADER
 
 NAME = "jobs"
 YEAR_S = 365 * 86_400
@@ -29,7 +29,7 @@ def run_jobs(bootstrap: str, thousands: int, size: int) -> None:
     settings = {"bootstrap.servers": bootstrap, "log_level": 0}
     producer = Producer({**settings, "batch.num.messages": 1, "linger.ms": 0, "enable.idempotence": True})
     for _ in range(thousands):
-        producer.produce(NAME, bytes(size), headers={HOLD_HEADER: str(int(time.time()) + YEAR_S)})
+        producer.produce(NAME, bytes(size), headers={DELIVER_AT: str(int(time.time()) + YEAR_S)})
         for _ in range(999):
             producer.produce(NAME, bytes(size))
         if producer.flush(120):

@@ -28,12 +28,12 @@ from benchmarks.measure import usage
 from benchmarks.processes import Children
 from benchmarks.systems.base import StartError, System
 from benchmarks.systems.chronik import Chronik
+from chronik._jobs.limits import KEY_CONCURRENCY, RATE
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
-from chronik._kafka.client.queues.share_holdings import Job
-from chronik._kafka.limits import KEY_CONCURRENCY, RATE
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.client.sharing.holdings import Job
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
 

@@ -17,10 +17,10 @@ _extras.require("taskiq", "chronik.taskiq")
 
 from taskiq import AckableMessage, AsyncBroker, BrokerMessage, TaskiqMessage, TaskiqMiddleware, TaskiqResult
 
-from chronik._kafka.client.queues.reports import retry_headers
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
-from chronik._kafka.client.queues.share_holdings import Job
-from chronik._kafka.jobs import FAILURES_HEADER
+from chronik._jobs.client.labels import retry_headers
+from chronik._jobs.queries import FAILURES_HEADER
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import declared
 from chronik._topics.record import Record

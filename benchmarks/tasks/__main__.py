@@ -26,10 +26,10 @@ from benchmarks.processes import Children
 from benchmarks.systems.base import StartError, wait_until
 from benchmarks.tasks import app
 from benchmarks.tasks.brokers import BROKERS, Settings
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.sharing import DELIVER_AT
 
 PATIENCE_S = 600.0
 LATENCY_TASKS, LATENCY_PAUSE_S = 200, 0.02

@@ -14,9 +14,9 @@ from broker.serving.permissions import Access, Limited, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.shares import readable_topic
-from chronik._kafka.dead_letters import PROGRESS_SUFFIX
+from chronik._jobs.dead_letters import PROGRESS_SUFFIX
+from chronik._jobs.queries import JobAction, LetterAction
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.jobs import JobAction, LetterAction
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponsePartition as PartitionResult
 from chronik._kafka.protocol._generated.alter_share_group_offsets import AlterShareGroupOffsetsResponseTopic as TopicResult

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from chronik._base.errors import DamageError
-from chronik._kafka.jobs import JobState, exception_of
+from chronik._jobs.queries import JobState, exception_of
 from chronik._kafka.records.compression import CompressionError, compress, decompress
 
 PAGE_RUNS = 512

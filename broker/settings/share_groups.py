@@ -6,8 +6,8 @@ import re
 
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
-from chronik._kafka.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, RATE_EXAMPLES, RATE_PATTERN, UNLIMITED
-from chronik._kafka.sharing import PAUSED_TOPICS
+from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, RATE_EXAMPLES, RATE_PATTERN, UNLIMITED
+from chronik._jobs.settings import PAUSED_TOPICS
 
 RETENTION_HOLD = "share.retention.hold.enable"
 KEY_ORDER = "share.key.order.enable"
@@ -32,7 +32,7 @@ def reset_duration_ms(reset: str) -> int | None:
 
 
 def _limit(name: str, doc: str, pattern: str, shown: str) -> None:
-    """Define the two settings of a limit; see `chronik._kafka.limits`."""
+    """Define the two settings of a limit; see `chronik._jobs.limits`."""
     valid = Form(rf"(?:[a-zA-Z0-9._-]{{1,249}}:)?(?:{pattern})", f"{shown}, with TOPIC: before it for one topic")
     SHARE.group_only(name, _T.LIST, "", doc, valid, acts=True)
     SHARE.group_only(name + DECLARED, _T.LIST, "", f"What workers have declared. It holds where {name} has no entry.", valid, acts=True)

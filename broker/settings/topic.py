@@ -9,7 +9,7 @@ from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Form
 from broker.settings.pause import PAUSE_FORM, RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
 from broker.settings.share_groups import TOPIC_GROUP
-from chronik._kafka.dead_letters import LETTER_HOLD
+from chronik._jobs.dead_letters import LETTER_HOLD
 
 MAX_MESSAGE_BYTES_LIMIT = 64 * 1024 * 1024
 """Size limit of a log entry. A record batch is never split."""

@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from copy import copy
 
-from chronik._kafka.jobs import KEY_BYTES_MAX, short_key
+from chronik._jobs.queries import KEY_BYTES_MAX, short_key
 from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
 from chronik._kafka.records.builder import seal
 from chronik._kafka.records.record_scan import record_positions, unsigned

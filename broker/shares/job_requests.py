@@ -22,8 +22,8 @@ from broker.shares.queue import Queue
 from broker.shares.survey import Survey
 from broker.shares.table import QueueTable
 from broker.shares.unread import has_unread_jobs
+from chronik._jobs.queries import ACTION_RECORDS_MAX, ActionResult, JobAction, JobAnswer, JobQuery, JobSpan, exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.jobs import ACTION_RECORDS_MAX, JobAction, JobAnswer, JobQuery, JobSpan, Touched, exception_of, headline_of
 from raft.api import Clock
 from wal.entry import GroupId
 
@@ -49,7 +49,7 @@ class JobRequests:
         self._coordinators = coordinators
         self._peers = peers
         self._queries = Call(peers, "share.jobs", tuple[_Place, JobQuery], JobAnswer, self._serve_query)
-        self._actions = Call(peers, "share.touch", tuple[_Place, JobAction, Spans], Touched, self._serve_action)
+        self._actions = Call(peers, "share.touch", tuple[_Place, JobAction, Spans], ActionResult, self._serve_action)
 
     # On the coordinator
 
@@ -58,7 +58,7 @@ class JobRequests:
         place = self._place(group, topic, query.partition)
         return await self._queries.ask(self._peers.leader_of(GroupId(place.partition_id)), (place, query))
 
-    async def touch(self, group: str, topic: TopicImage, index: int, action: JobAction, spans: Spans) -> Touched:
+    async def touch(self, group: str, topic: TopicImage, index: int, action: JobAction, spans: Spans) -> ActionResult:
         """Returns when the change is committed. It can be repeated."""
         check_spans(spans)
         place = self._place(group, topic, index)
@@ -109,7 +109,7 @@ class JobRequests:
         is_of_last_failure = kept and span.reason in (headline, exception_of(headline))
         return msgspec.structs.replace(span, reason=kept if whole else headline) if is_of_last_failure else span
 
-    async def _serve_action(self, question: tuple[_Place, JobAction, Spans]) -> Touched:
+    async def _serve_action(self, question: tuple[_Place, JobAction, Spans]) -> ActionResult:
         place, action, spans = question
         context = self._context
         if action != JobAction.CANCEL and context.node.journal_full():  # cancelled jobs no longer keep the disk full
@@ -117,7 +117,7 @@ class JobRequests:
         queues = self._table.get(GroupId(place.partition_id))
         if place.group not in queues.queues:
             if not place.has_unread_jobs:
-                return Touched()
+                return ActionResult()
             await called_back(partial(queues.reset, place.group, queues.partition.log_start_offset), context.wheel)
         queue = await read_below(context.clock, queues.queues.get(place.group), max(stop for _, stop in spans))
         touched = queue.touch(action, spans)

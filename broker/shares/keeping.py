@@ -26,8 +26,8 @@ from broker.shares.held import Held, by_topic, holder_text
 from broker.shares.queues import PartitionQueues
 from broker.shares.thinning import Decision
 from broker.shares.unread import named_group
+from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.errors import KafkaError
-from chronik._kafka.sharing import UNREAD_MS
 from wal.entry import GroupId
 from wal.troubles import Trouble
 

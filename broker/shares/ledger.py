@@ -24,8 +24,8 @@ from broker.shares.acknowledgements import EVENTS, Acknowledgement
 from broker.shares.attempts import Cause, Lock, Outcome, after_loss, after_verdict, new_lock
 from broker.shares.memos import Memos
 from broker.shares.settings import ShareSettings
+from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.jobs import exception_of, headline_of
 from chronik._kafka.sharing import Verdict
 
 RUNS_PER_STEP = 500

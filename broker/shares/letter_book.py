@@ -10,8 +10,8 @@ from hashlib import blake2b
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.settings.share_groups import BOOK_PREFIX, TAKES_LETTERS
 from broker.shares.window import Window
-from chronik._kafka.dead_letters import LETTER_HOLD, origin_of, reason_of
-from chronik._kafka.jobs import LABEL_CHARACTERS, letter_exception
+from chronik._jobs.dead_letters import LETTER_HOLD, origin_of, reason_of
+from chronik._jobs.queries import LABEL_CHARACTERS, letter_exception
 from chronik._kafka.records.builder import rebuilt
 from chronik._kafka.records.reader import read_batch
 from wal.entry import Buffer

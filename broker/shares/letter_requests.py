@@ -22,9 +22,9 @@ from broker.shares.letter_book import book_of, holds_letters, label_of, takes_le
 from broker.shares.queues import PartitionQueues
 from broker.shares.survey import Survey
 from broker.shares.table import QueueTable
-from chronik._kafka.dead_letters import PROGRESS_SUFFIX
+from chronik._jobs.dead_letters import PROGRESS_SUFFIX
+from chronik._jobs.queries import END, ActionResult, JobAnswer, JobQuery, LetterAction, LetterState
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.jobs import END, JobAnswer, JobQuery, LetterAction, LetterState, Touched
 from wal.entry import GroupId
 
 _FEATURE = "The list of open dead letters"
@@ -58,12 +58,12 @@ class LetterRequests:
         partition_id = self._partition_id(topic, query.partition)
         return await self._queries.ask(self._peers.leader_of(partition_id), (group, partition_id, query))
 
-    async def close(self, group: str, topic: TopicImage, index: int, action: LetterAction, spans: Spans) -> Touched:
+    async def close(self, group: str, topic: TopicImage, index: int, action: LetterAction, spans: Spans) -> ActionResult:
         """Returns when the change is committed. It can be repeated. Without spans, it shows whether the action is possible."""
         if spans:
             check_spans(spans)
         partition_id = self._partition_id(topic, index)
-        return Touched(await self._actions.ask(self._peers.leader_of(partition_id), (group, partition_id, action, spans)))
+        return ActionResult(await self._actions.ask(self._peers.leader_of(partition_id), (group, partition_id, action, spans)))
 
     async def count(self, group: str) -> int:
         """Return the open letters in the group's dead-letter topic, or 0 until the upgrade is finalized."""

@@ -9,8 +9,8 @@ from broker.partition.config import TopicConfig
 from broker.partition.runs import Run
 from broker.shares.attempts import Cause
 from broker.shares.window import Window
-from chronik._kafka.dead_letters import HEADER_PREFIX
-from chronik._kafka.record_ids import identified
+from chronik._jobs.dead_letters import HEADER_PREFIX
+from chronik._jobs.record_ids import identified
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, RecordError, read_batch

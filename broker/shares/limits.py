@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from broker.settings.groups import GroupSettings
 from broker.settings.share_groups import KEY_ORDER
-from chronik._kafka.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, Entry, Rate, entry_for, read_rate
-from chronik._kafka.sharing import Obstacle
+from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, Entry, Rate, entry_for, read_rate
+from chronik._jobs.obstacles import Obstacle
 
 
 class KeyRule(NamedTuple):

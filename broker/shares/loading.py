@@ -12,8 +12,8 @@ from broker.shares.clips import Clips
 from broker.shares.context import BLOCKED, ShareContext
 from broker.shares.cutting import OpenBatch
 from broker.shares.window import BATCHES_MAX, Window
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.compression import CompressionError, decompress
 from wal.entry import Buffer
@@ -255,7 +255,7 @@ class Loader:
     def _searched(self, window: Window, search: _Search, error: BaseException | None) -> None:
         name = f"{self._partition.topic}-{self._partition.index}"
         if error is not None:
-            self._context.report(BLOCKED, "%s: records cannot be searched for the header %s: %r", name, HOLD_HEADER, error)
+            self._context.report(BLOCKED, "%s: records cannot be searched for the header %s: %r", name, DELIVER_AT, error)
             self._end(ErrorCode.UNKNOWN_SERVER_ERROR)
             return
         if search.postponed:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from broker.partition.runs import Run
 from broker.partition.shares import MEMOS_MAX, Memo, MemoKind
-from chronik._kafka.dead_letters import Copy
+from chronik._jobs.dead_letters import Copy
 
 
 class Memos:
@@ -37,7 +37,7 @@ class Memos:
         first = run.first
         while copies and copies[0].offset < run.stop:
             copy = copies.popleft()
-            is_job = copy.group == group and self._redeem(copy.ticket)
+            is_job = copy.group == group and self._redeem(copy.deduplication_id)
             if not is_job:
                 if first < copy.offset:
                     yield run.part(first, copy.offset)

@@ -8,7 +8,7 @@ from broker.coordinator.groups.share.pacing import PAUSE_MS_MAX, SAVED_MS, Grant
 from broker.partition.partition import Partition
 from broker.shares.context import ShareContext
 from broker.shares.permits import AskForCredit, Wish
-from chronik._kafka.sharing import Obstacle
+from chronik._jobs.obstacles import Obstacle
 
 ANSWER_MS_MAX = 1_000
 """A later grant is not used, because it would meet those that were made since."""

@@ -11,8 +11,8 @@ from broker.shares.calls import Call, Peers, called_back
 from broker.shares.jobs import Jobs, Position
 from broker.shares.queues import PartitionQueues
 from broker.shares.table import QueueTable
+from chronik._jobs.obstacles import Obstacle
 from chronik._kafka.errors import KafkaError
-from chronik._kafka.sharing import Obstacle
 from wal.entry import GroupId
 
 PARTITIONS_PER_CALL = 200

@@ -29,10 +29,11 @@ from broker.shares.reporting import Reporter
 from broker.shares.revoked import Revoked
 from broker.shares.settings import ShareSettings
 from broker.shares.window import Window
+from chronik._jobs.delays import DELIVER_AT
+from chronik._jobs.obstacles import Obstacle
+from chronik._jobs.queries import ActionResult, JobAction
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.holds import HOLD_HEADER
-from chronik._kafka.jobs import JobAction, Touched
-from chronik._kafka.sharing import NO_DELAY, RECLAIM_MS, CallRules, Ending, Obstacle, shortened
+from chronik._kafka.sharing import NO_DELAY, RECLAIM_MS, CallRules, Ending, shortened
 
 TICK_MS = 250
 IDLE_MS = 2_000
@@ -370,7 +371,7 @@ class Queue:
             self.ledger.totals.unreadable_times += count
             self._context.counts["unreadable_time"] += count
             text = "share group %r gets offset %d of %s-%d at once, because its %s cannot be read: %s"
-            self._context.report(UNREADABLE, text, self.group, offset, self.partition.topic, self.partition.index, HOLD_HEADER, why, count=count)
+            self._context.report(UNREADABLE, text, self.group, offset, self.partition.topic, self.partition.index, DELIVER_AT, why, count=count)
         return bool(count)
 
     def _hand_out(self, run: Run, window: Window, demand: Demand, delivery: Delivery, settings: ShareSettings) -> int:
@@ -505,25 +506,25 @@ class Queue:
             text = "share group %r finishes jobs of %s-%d after their locks of %d ms have expired; they are delivered again, and at last given up"
             self._context.report(EXPIRED, text, self.group, self.partition.topic, self.partition.index, self._settings().lock_ms)
 
-    def touch(self, action: JobAction, spans: Sequence[tuple[int, int]]) -> Touched:
+    def touch(self, action: JobAction, spans: Sequence[tuple[int, int]]) -> ActionResult:
         """Act on those of the records that the ledger knows."""
         if action == JobAction.CANCEL:
             touched = self._cancel(spans)
         else:
             wall_ms = self._context.wall_time_ms()
-            touched = Touched(sum(self.ledger.hasten(first, stop, wall_ms) for first, stop in spans))
+            touched = ActionResult(sum(self.ledger.hasten(first, stop, wall_ms) for first, stop in spans))
         self._changed()
         self._owner.waiters.wake()
         return touched
 
-    def _cancel(self, spans: Sequence[tuple[int, int]]) -> Touched:
+    def _cancel(self, spans: Sequence[tuple[int, int]]) -> ActionResult:
         results = [self.ledger.cancel(first, stop) for first, stop in spans]
         if self._order is not None:
             self._order.notice_cancellation(spans)
         held = [offset for _, offsets in results for offset in offsets]
         if held:
             self._revoked.add(held, self._context.clock.now_ms() + self._settings().lock_ms)
-        return Touched(sum(count for count, _ in results), len(held))
+        return ActionResult(sum(count for count, _ in results), len(held))
 
     def abandon(self, member: str) -> None:
         if self.ledger.abandon(member, self._settings(), self._context.wall_time_ms()):

@@ -10,7 +10,7 @@ from broker.shares.jobs import Jobs, Position
 from broker.shares.ledger import Ledger
 from broker.shares.lines import Lines, Longest
 from broker.shares.watching import Stillness
-from chronik._kafka.sharing import Obstacle
+from chronik._jobs.obstacles import Obstacle
 
 STALLED_LOCKS = 2
 """A queue with work is stalled when it has not moved for so many times the duration of a lock."""

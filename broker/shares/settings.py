@@ -7,7 +7,7 @@ from typing import NamedTuple
 from broker.settings.groups import GroupSettings
 from broker.settings.share_groups import RETENTION_HOLD
 from broker.shares.limits import GroupLimits
-from chronik._kafka.sharing import ALL_TOPICS, PAUSED_TOPICS
+from chronik._jobs.settings import ALL_TOPICS, PAUSED_TOPICS
 
 
 class ShareSettings(NamedTuple):

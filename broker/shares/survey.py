@@ -14,7 +14,7 @@ from operator import attrgetter
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.runs import Run, Section
 from broker.shares.ledger import Ledger
-from chronik._kafka.jobs import SPANS_MAX, JobQuery, JobSpan, JobState, exception_of
+from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, exception_of
 
 SECTIONS_MAX = 40
 _FIRST = attrgetter("first")

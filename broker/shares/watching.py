@@ -8,7 +8,8 @@ from broker.coordinator.groups.lag import LagStatus
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.metadata.image import TopicImage
 from broker.shares.jobs import Position
-from chronik._kafka.sharing import SCHEDULE_PREFIX, Obstacle
+from chronik._jobs.obstacles import Obstacle
+from chronik._jobs.settings import SCHEDULE_PREFIX
 
 
 class Stillness:

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from broker.partition.api import ReadResult
 from broker.partition.runs import Run
 from broker.shares.cutting import OpenBatch
-from chronik._kafka.dead_letters import TICKET_HEADER, Copy, copy_of
-from chronik._kafka.holds import held_until_ms
-from chronik._kafka.jobs import FAILURE_HEADER, headline_of
+from chronik._jobs.dead_letters import DEDUPLICATION_HEADER, Copy, copy_of
+from chronik._jobs.delays import due_time_ms
+from chronik._jobs.queries import FAILURE_HEADER, headline_of
 from chronik._kafka.records.batch import CODEC_MASK, CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import rebuilt
 from chronik._kafka.records.compression import CompressionError
@@ -26,8 +26,8 @@ SEARCHED_BYTES_MAX = 16 << 20
 """A window ends early when it has this many batches, or after this many decompressed bytes."""
 OPENED_BYTES_MAX = 2 << 20
 _NAME = b"chronik.deliver."
-"""Part of both `HOLD_HEADER` and `TICKET_HEADER`, so that one search finds either."""
-_TICKET_NAME = TICKET_HEADER.encode()
+"""Part of both `DELIVER_AT` and `DEDUPLICATION_HEADER`, so that one search finds either."""
+_TICKET_NAME = DEDUPLICATION_HEADER.encode()
 
 
 class Window:
@@ -172,7 +172,7 @@ class Window:
     def _add_held(self, batch: Buffer, first: int, stop: int, wall_ms: int) -> None:
         for record in read_batch(batch):
             try:
-                due_ms = held_until_ms(record.headers)
+                due_ms = due_time_ms(record.headers)
             except ValueError as error:
                 if record.offset >= self.start:
                     self.unreadable.append((record.offset, str(error)))

@@ -9,9 +9,9 @@ from contextlib import suppress
 from chronik._celery.routing import Binding
 from chronik._celery.settings import Names
 from chronik._celery.writing import Writer
+from chronik._jobs.client.provisioning import find_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
-from chronik._kafka.client.queues.provisioning import find_topic
 from chronik._kafka.records.reader import Record
 
 REFRESH_S = 3.0

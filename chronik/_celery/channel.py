@@ -20,9 +20,9 @@ from chronik._celery.provisioning import Provisioner, ensure_group, ensure_topic
 from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
 from chronik._celery.settings import warn_once
-from chronik._kafka.client.queues.reports import reason_of
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
-from chronik._kafka.client.queues.share_holdings import SUSPECT_DELIVERY, Job
+from chronik._jobs.client.labels import reason_of
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.client.sharing.holdings import SUSPECT_DELIVERY, Job
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Ending, Verdict
 

@@ -17,7 +17,7 @@ from kombu.exceptions import ContentDisallowed, DecodeError
 
 from chronik._celery import log
 from chronik._celery.channel import Message
-from chronik._kafka.client.queues.reports import reason_of
+from chronik._jobs.client.labels import reason_of
 
 RETRY_S = 5.0
 _HEADERS = ("task", "group", "group_index", "root_id", "parent_id", "ignore_result")

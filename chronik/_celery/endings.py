@@ -18,7 +18,7 @@ from celery.worker import state
 
 from chronik._celery import dead_tasks, log
 from chronik._celery.channel import Message
-from chronik._kafka.client.queues.reports import reason_of
+from chronik._jobs.client.labels import reason_of
 
 _CELERY_REPORTS_REJECTS = celery.VERSION[:2] >= (5, 7)
 

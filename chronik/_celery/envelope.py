@@ -11,10 +11,9 @@ import msgspec
 from celery.exceptions import Retry
 from kombu.utils import json
 
-from chronik._kafka.client.queues.reports import retry_headers
-from chronik._kafka.holds import held_until_ms
+from chronik._jobs.client.labels import retry_headers
+from chronik._jobs.delays import DELIVER_AT, due_time_ms
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import DELIVER_AT
 
 CLOCK_DIFFERENCE_MS = 2_000
 """For so long, a worker still waits for a task that the broker has found due."""
@@ -95,7 +94,7 @@ def _bytes(text: object) -> bytes | None:
 def is_early(record: Record, now_ms: int) -> bool:
     """Whether a queue has delivered it before its time, as it does after `chronik jobs run-now`."""
     try:
-        return held_until_ms(record.headers) > now_ms + CLOCK_DIFFERENCE_MS
+        return due_time_ms(record.headers) > now_ms + CLOCK_DIFFERENCE_MS
     except ValueError:
         return False
 

@@ -18,11 +18,11 @@ from chronik._celery.publishing import NoQueueError, Publisher
 from chronik._celery.routing import Declared
 from chronik._celery.settings import Settings
 from chronik._forks import PerProcess
+from chronik._jobs.client.labels import member_name
 from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.errors import ClientError, RefusedError
-from chronik._kafka.client.queues.reports import member_name
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
 from chronik._kafka.client.retries import is_retriable
+from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.errors import ErrorCode
 
 CONSUMER_TIMEOUT_S = 3.0

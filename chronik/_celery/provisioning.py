@@ -7,11 +7,11 @@ from functools import partial
 
 from chronik._celery import log
 from chronik._celery.settings import Names, warn_once
+from chronik._jobs.client import provisioning
+from chronik._jobs.client.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
+from chronik._jobs.client.provisioning import DEAD_LETTERS, MESSAGE_BYTES_MAX, UNREAD, request_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
-from chronik._kafka.client.queues import provisioning
-from chronik._kafka.client.queues.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
-from chronik._kafka.client.queues.provisioning import DEAD_LETTERS, MESSAGE_BYTES_MAX, UNREAD, request_topic
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 

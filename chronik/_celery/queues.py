@@ -16,13 +16,13 @@ from chronik._celery.provisioning import ensure_topic
 from chronik._celery.publishing import is_for_one_process
 from chronik._celery.routing import DIRECT, FANOUT, TOPIC, Binding, Declared, is_implied
 from chronik._celery.settings import warn_once
+from chronik._jobs.client.provisioning import find_topic
 from chronik._kafka.client.administration import partitions, share_groups, topics
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.client.queues.provisioning import find_topic
 from chronik._kafka.errors import ErrorCode
 
 PRIORITIES = "Chronik ignores the priorities of tasks, because a queue is a log; give urgent tasks a queue of their own"

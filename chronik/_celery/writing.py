@@ -8,10 +8,10 @@ from functools import partial
 
 from chronik._celery.provisioning import create_topic, ensure_topic
 from chronik._celery.settings import Names
+from chronik._jobs.client.provisioning import find_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.options import ProducerOptions
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues.provisioning import find_topic
 from chronik._kafka.records.reader import Record
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from chronik._formats.celery_tasks import task_of
 from chronik._formats.json_records import to_json
-from chronik._kafka.job_reports import JobFacts
+from chronik._jobs.reports import JobFacts
 from chronik._kafka.records.reader import Record
 
 TASK_CHARACTERS_MAX = 10_000

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from enum import IntEnum, StrEnum
+from enum import IntEnum
 from typing import NamedTuple
 
 OPEN, CLOSE = 0, -1
 """The epochs that open and close a share session."""
 EPOCH_MAX = 2**31 - 1
-UNREAD_MS = 100 * 365 * 86_400_000
-"""As its retention.ms, this marks a topic that keeps everything until a group reads it."""
 
 RECORD_LIMIT = 1
 """The acquire mode that fills `max_records`. Mode 0 prefers to end with a whole batch. Neither exceeds it."""
@@ -21,12 +19,6 @@ A repeated delivery counts only after `Verdict.BEGIN`, and the worker can take i
 RECLAIM_MS = 2_000
 """A new leader delivers nothing to such workers for this long, so that they can take their locks back first."""
 
-DELIVER_AT = "chronik.deliver.at"
-"""The header of a record that share groups get only from a certain time on."""
-PAUSED_TOPICS, ALL_TOPICS = "share.paused.topics", "*"
-"""A setting of groups, and its element that pauses the whole group."""
-SCHEDULE_PREFIX = "schedule."
-"""Of the topic and the group of a schedule, which have the same name."""
 NO_DELAY = -1
 """In an acknowledgement: the group's backoff applies."""
 DELAY_MS_MAX = 365 * 86_400_000
@@ -79,32 +71,3 @@ class Ending(IntEnum):
     """Without a verdict, and without BEGIN."""
     CRASHED = 3
     """Without a verdict, after BEGIN."""
-
-
-class Obstacle(StrEnum):
-    """What keeps due jobs waiting, other than members that are busy. The admin API and the metrics show these values."""
-
-    NEVER_READ = "never_read"
-    NO_MEMBERS = "no_members"
-    NO_LEADER = "no_leader"
-    MEMBER_LIMIT = "member_limit"
-    SESSION_LIMIT = "session_limit"
-    GROUP_LIMIT = "group_limit"
-    LOCK_LIMIT = "lock_limit"
-    KEY_LIMIT = "key_limit"
-    RUN_LIMIT = "run_limit"
-    OPEN_TRANSACTION = "open_transaction"
-    DEAD_LETTER_TOPIC = "dead_letter_topic"
-    DISK_FULL = "disk_full"
-    LONG_RUNNING = "long_running"
-    KEY_BLOCKED = "key_blocked"
-    PAUSED = "paused"
-    NO_COORDINATOR = "no_coordinator"
-    RATE_LIMIT = "rate_limit"
-    KEY_CONCURRENCY = "key_concurrency"
-    KEY_ORDER = "key_order"
-    KEY_LATEST = "key_latest"
-
-
-CHOSEN_OBSTACLES = frozenset((Obstacle.RATE_LIMIT, Obstacle.KEY_CONCURRENCY, Obstacle.KEY_ORDER, Obstacle.KEY_LATEST))
-"""The group's own limits. Jobs that wait for them are no fault."""

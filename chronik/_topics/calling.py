@@ -15,7 +15,7 @@ from math import inf
 from typing import Any, TypeVar
 
 from chronik._clock import monotonic
-from chronik._kafka.client.queues.share_holdings import Job
+from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.handlers import Handler, name_of
 from chronik._topics.hooks import Hook, resumed
 from chronik._topics.record import Record

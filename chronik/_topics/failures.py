@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager, nullcontext
 from enum import StrEnum
 from typing import NamedTuple
 
-from chronik._kafka.client.queues.reports import reason_of
-from chronik._kafka.client.queues.share_holdings import Job
+from chronik._jobs.client.labels import reason_of
+from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
 

@@ -6,7 +6,7 @@ import os
 from itertools import count
 from uuid import UUID
 
-from chronik._kafka.record_ids import ID_BYTES_MAX, id_text
+from chronik._jobs.record_ids import ID_BYTES_MAX, id_text
 
 Id = str | int | UUID
 _SERIES_MS = 10

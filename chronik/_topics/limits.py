@@ -10,11 +10,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from zlib import crc32
 
-from chronik._kafka.client.administration.group_members import describe_members
-from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
-from chronik._kafka.client.queues.group_setup import GroupSetup
-from chronik._kafka.limits import (
+from chronik._jobs.client.group_setup import GroupSetup
+from chronik._jobs.limits import (
     DECLARED,
     KEY_CONCURRENCY,
     KEY_CONCURRENCY_MAX,
@@ -26,6 +23,9 @@ from chronik._kafka.limits import (
     read_entries,
     read_rate,
 )
+from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
 
 log = logging.getLogger("chronik")
 

@@ -10,8 +10,8 @@ from typing import Generic, TypeVar
 from uuid import UUID
 
 from chronik._formats.text_types import TYPES_HEADER
-from chronik._kafka.holds import held_until_ms
-from chronik._kafka.record_ids import ID_HEADER, id_of
+from chronik._jobs.delays import due_time_ms
+from chronik._jobs.record_ids import ID_HEADER, id_of
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._topics.outbox.handled import noting
 from chronik._topics.outbox.using import aquery_in_transaction, query_in_transaction
@@ -118,7 +118,7 @@ def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt:
 def due_time(headers: Sequence[tuple[str, bytes | None]]) -> datetime | None:
     """A time that cannot be read holds nothing back."""
     try:
-        due_ms = held_until_ms(headers)
+        due_ms = due_time_ms(headers)
     except ValueError:
         return None
     return _moment(due_ms) if due_ms else None

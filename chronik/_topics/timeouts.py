@@ -8,7 +8,7 @@ import sys
 import traceback
 from collections.abc import Mapping
 
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._topics.calling import Call, Caller
 from chronik._topics.failures import place_of, report
 from chronik._topics.handlers import Handler

@@ -12,10 +12,10 @@ from typing import Any, Generic, TypeVar, cast
 
 from chronik._clock import wall_time
 from chronik._formats.text_types import TYPES_HEADER
-from chronik._kafka.dead_letters import RESENT_FOR
-from chronik._kafka.record_ids import ID_HEADER
+from chronik._jobs.dead_letters import RESENT_FOR
+from chronik._jobs.delays import DELIVER_AT
+from chronik._jobs.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record as KafkaRecord
-from chronik._kafka.sharing import DELIVER_AT
 from chronik._topics import handlers, tracing
 from chronik._topics.errors import InvalidValueError, SendError, translated
 from chronik._topics.handlers import Decorator, Function, Handler

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 
 from chronik._formats.text_types import TYPES_HEADER
-from chronik._kafka.record_ids import ID_HEADER
+from chronik._jobs.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record
 from chronik._topics.errors import Retry
 from chronik._topics.failures import unwrapped

@@ -17,14 +17,14 @@ from functools import partial
 from typing import Any, TypeVar
 
 from chronik._clock import monotonic, wall_time
+from chronik._jobs.client.labels import member_name, reason_of
+from chronik._jobs.client.provisioning import Provisioner, ensure_topic
+from chronik._jobs.dead_letters import is_for_another_group
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
-from chronik._kafka.client.queues.provisioning import Provisioner, ensure_topic
-from chronik._kafka.client.queues.reports import member_name, reason_of
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
-from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.client.retries import Backoff, is_retriable
-from chronik._kafka.dead_letters import is_for_another_group
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.client.sharing.holdings import Job
 from chronik._kafka.sharing import Ending, Verdict
 from chronik._topics import tracing
 from chronik._topics.calling import Call, Caller

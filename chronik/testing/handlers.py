@@ -10,17 +10,17 @@ from math import ceil
 from typing import Any
 
 from chronik._clock import monotonic, wall_time
+from chronik._jobs.client.requests import Targets, send_action
+from chronik._jobs.client.unfinished import JobList, ListedJob, Selection
+from chronik._jobs.queries import JobAction
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.client.queues.job_requests import Targets, touch
-from chronik._kafka.client.queues.jobs import JobList, ListedJob, Selection
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
-from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.client.retries import is_retriable
-from chronik._kafka.jobs import JobAction
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import translated
 from chronik._topics.failures import Decision, Outcome
 from chronik._topics.handlers import Handler, handlers_of
@@ -63,7 +63,7 @@ class _Delays:
             _, number, offset = job.place
             if 0 < job.span.due_ms <= until_ms and offset < self._ends.get((topic, number), 0):
                 targets[number].offsets.append(range(offset, offset + 1))
-        touch(client, self._handler.group.name, JobAction.RUN_NOW, targets.values())
+        send_action(client, self._handler.group.name, JobAction.RUN_NOW, targets.values())
         self._ends = {}
 
     def holds(self, job: ListedJob) -> bool:

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 from chronik._formats.text_types import TYPES_HEADER
-from chronik._kafka.record_ids import ID_HEADER
+from chronik._jobs.record_ids import ID_HEADER
 from chronik.testing.schemas import Schema, packed
 
 __tracebackhide__ = True  # as in `cluster`

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from functools import partial
 
-from chronik._kafka.client.queues.provisioning import ensure_topic
+from chronik._jobs.client.provisioning import ensure_topic
 from chronik._topics.errors import TopicError, translated
 from chronik._topics.handlers import declared, name_of
 from chronik._topics.link import link_to

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from chronik._jobs.client.letters import LetterList
+from chronik._jobs.client.unfinished import JobList, Selection
+from chronik._jobs.queries import JobState, headline_of
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.queues.jobs import JobList, Selection
-from chronik._kafka.client.queues.letters import LetterList
-from chronik._kafka.jobs import JobState, headline_of
 
 COLUMNS = {"jobs": "JOBS", "state": "STATE", "example": "LAST EXCEPTION"}
 EXCEPTIONS_MAX = 3

@@ -103,8 +103,8 @@ def describe(session: Session, name: Name) -> Answer:
 
 def _exception_lines(session: Session, name: str, row: dict[str, Any]) -> list[str]:
     """Also adds `exceptions` to the row: None if they are unknown."""
+    from chronik._jobs.client.letters import has_states
     from chronik._kafka.client.errors import ClientError
-    from chronik._kafka.client.queues.letters import has_states
     from cli.ctl import failures
 
     row["exceptions"] = None
@@ -227,9 +227,9 @@ def resend(
 
     Each runs once, and in no other share group. After an interruption, run the command again.
     """
+    from chronik._jobs.client import letters, resending
+    from chronik._jobs.client.unfinished import Selection
     from chronik._kafka.client.administration import topics
-    from chronik._kafka.client.queues import letters, resending
-    from chronik._kafka.client.queues.jobs import Selection
 
     setting = "errors.deadletterqueue.topic.name"
     with session.kafka() as client:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from chronik._jobs.client.provisioning import UNREAD_RETENTION_MS
 from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.queues.provisioning import UNREAD_RETENTION_MS
 from cli.ctl.command import Answer, CommandError, Exit, Session
 from cli.ctl.output import counted
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from chronik._command.hints import as_typed
 from chronik._formats.json_jobs import job_to_json
-from chronik._kafka.client.queues.board import STATES, JobRow, JobRows, name_of
-from chronik._kafka.job_reports import JobFacts, JobSummary
-from chronik._kafka.sharing import ALL_TOPICS
+from chronik._jobs.client.listing import STATES, JobRow, JobRows, name_of
+from chronik._jobs.reports import JobFacts, JobSummary
+from chronik._jobs.settings import ALL_TOPICS
 from cli.ctl.exits import Exit
 from cli.ctl.output import Answer, table
 from cli.ctl.times import duration, show_time

@@ -14,11 +14,11 @@ from cli.ctl.exits import reading
 from cli.ctl.output import counted
 
 if TYPE_CHECKING:
+    from chronik._jobs.client.listing import JobListing
+    from chronik._jobs.client.plans import Plan
+    from chronik._jobs.client.unfinished import Selection
+    from chronik._jobs.reports import Action
     from chronik._kafka.client.connection.client import Client
-    from chronik._kafka.client.queues.board import Board
-    from chronik._kafka.client.queues.job_plans import Plan
-    from chronik._kafka.client.queues.jobs import Selection
-    from chronik._kafka.job_reports import Action
 
 Group = Annotated[str, typer.Argument(help="Id of the share group.", show_default=False, autocompletion=complete.groups)]
 Topic = Annotated[list[str] | None, typer.Option("--topic", help="Only this topic.")]
@@ -59,7 +59,7 @@ def jobs(
     With only a group, it counts jobs and failures. A state, --key or --exception lists jobs, and JOB shows one with its traceback.
     An ACTION counts the jobs that match, asks, and changes just those.
     """
-    from chronik._kafka.client.queues.board import STATES, Board
+    from chronik._jobs.client.listing import STATES, JobListing
     from cli.ctl import job_output
 
     action, job = _action_and_job(words or [])
@@ -69,7 +69,7 @@ def jobs(
     states = tuple(state for state in STATES if flags[state])
     selection = _selection(job, _single("--topic", topic), _single("--key", key), _single("--exception", exception))
     with session.kafka() as client:
-        board = Board(client, group, selection, states or STATES)
+        board = JobListing(client, group, selection, states or STATES)
         if action:
             return _act(session, client, _plan(board, action, job), board.hidden, dry_run, yes)
         if not (states or job or key or exception or limit):
@@ -99,8 +99,8 @@ def _action_and_job(words: list[str]) -> tuple[Action | None, str | None]:
 
 
 def _selection(job: str | None, topic: str | None, key: str | None, exception: str | None) -> Selection:
-    from chronik._kafka.client.queues.board import read_place
-    from chronik._kafka.client.queues.jobs import Selection
+    from chronik._jobs.client.listing import read_place
+    from chronik._jobs.client.unfinished import Selection
 
     if "" in (topic, exception):
         raise usage("--topic and --exception must not be empty; leave them out to choose all")
@@ -114,7 +114,7 @@ def _selection(job: str | None, topic: str | None, key: str | None, exception: s
     return Selection(**place._asdict(), key=key_bytes, exception=exception)
 
 
-def _plan(board: Board, action: Action, job: str | None) -> Plan:
+def _plan(board: JobListing, action: Action, job: str | None) -> Plan:
     with reading("ACTION"):
         plan = board.plan(action)
     if job and not plan.size and not board.hidden:
@@ -127,7 +127,7 @@ def _plan(board: Board, action: Action, job: str | None) -> Plan:
 def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_run: bool, yes: bool) -> Answer:
     from dataclasses import asdict
 
-    from chronik._kafka.client.queues.job_plans import ACTS_ON
+    from chronik._jobs.client.plans import ACTS_ON
     from cli.ctl.job_output import unless_hidden
 
     intent = ACTIONS[plan.action].format(f"{counted(plan.size, 'job')} of group {plan.group}")
@@ -149,8 +149,8 @@ def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_ru
 
 def _known_pauses(client: Client, group: str) -> list[str] | None:
     """None for a user who may not describe the group's settings."""
+    from chronik._jobs.client.pausing import paused_topics
     from chronik._kafka.client.errors import DENIED, RefusedError
-    from chronik._kafka.client.queues.pausing import paused_topics
 
     try:
         return paused_topics(client, group)
@@ -179,7 +179,7 @@ def resume(session: Session, group: Group, topic: Topic = None, dry_run: DryRun 
 def _set_paused(session: Session, group: str, topic: str | None, dry_run: bool, paused: bool) -> Answer:
     from dataclasses import asdict
 
-    from chronik._kafka.client.queues.pausing import set_paused
+    from chronik._jobs.client.pausing import set_paused
     from cli.ctl.job_output import pause_line
 
     if not dry_run:

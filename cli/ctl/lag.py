@@ -10,7 +10,7 @@ from urllib.parse import quote
 import typer
 
 from chronik._command.hints import as_typed
-from chronik._kafka.sharing import CHOSEN_OBSTACLES
+from chronik._jobs.obstacles import CHOSEN_OBSTACLES
 from cli.ctl.command import ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import counted, table
 from cli.ctl.times import duration

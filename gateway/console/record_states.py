@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from chronik._jobs.client.listing import JobListing
+from chronik._jobs.client.unfinished import Place, Selection
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
-from chronik._kafka.client.queues.board import Board
-from chronik._kafka.client.queues.jobs import Place, Selection
 
 SEARCH_S = 1.0
 """Among the open letters of one group."""
@@ -29,7 +29,7 @@ def _in_consumer_group(client: Client, group: str, place: Place) -> dict[str, An
 def _in_queue(client: Client, group: str, place: Place) -> dict[str, Any]:
     if place[:2] not in share_groups.positions(client, group):
         return {"state": "unread"}
-    board = Board(client, group, Selection(**place._asdict()))
+    board = JobListing(client, group, Selection(**place._asdict()))
     rows, following = board.page(1, seconds=SEARCH_S)
     if rows:
         return {"state": rows[0].facts.state, "job": rows[0].facts}

@@ -4,11 +4,11 @@ import json
 import time
 from contextlib import contextmanager
 
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import DELIVER_AT
 from tests.conditions import WAIT_S
 from tests.integration.commands import ctl
 from tests.processes import wait_until

@@ -12,13 +12,13 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
+from chronik._jobs.dead_letters import resent
+from chronik._jobs.record_ids import identified
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.dead_letters import resent
 from chronik._kafka.protocol._generated.streams_group_heartbeat import StreamsGroupHeartbeatResponse
-from chronik._kafka.record_ids import identified
 from chronik._kafka.records.reader import Record
 from tests.integration.commands import ctl
 from tests.integration.console import MARKS, opened

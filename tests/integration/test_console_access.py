@@ -5,12 +5,12 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
+from chronik._jobs.client.pausing import set_paused
+from chronik._jobs.client.provisioning import ensure_topic
 from chronik._kafka.client.administration import acls, groups, share_groups, topics, users
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues.pausing import set_paused
-from chronik._kafka.client.queues.provisioning import ensure_topic
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from chronik._topics.schedules.states import State

@@ -8,7 +8,7 @@ from confluent_kafka import Producer as KafkaProducer
 
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues import share_holdings
+from chronik._kafka.client.sharing import holdings as share_holdings
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
 from tests.conformance import queues
@@ -35,7 +35,7 @@ def test_confluent_kafka_obeys_a_rate_and_fair_turns(tmp_path):
 def test_our_client_does_not_hold_back_the_acknowledgements_of_a_hot_key(kafka, monkeypatch):
     monkeypatch.setattr(share_holdings, "GATHER_S", 3600)
     monkeypatch.setattr(share_holdings, "URGENT_GATHER_S", 3600)
-    monkeypatch.setattr("chronik._kafka.client.queues.share_pump.RENEW_S", 3600)  # a renewal would take the acknowledgements along
+    monkeypatch.setattr("chronik._kafka.client.sharing.pump.RENEW_S", 3600)  # a renewal would take the acknowledgements along
     kafka.create_topic("jobs")
     kafka.configure_group("jobs", ORDERED)
     with Client(parse_servers(kafka.bootstrap_servers), 60) as client, Producer(client) as producer, own_consumer(client, "jobs") as consumer:

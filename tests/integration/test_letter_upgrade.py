@@ -6,9 +6,9 @@ from contextlib import ExitStack
 import pytest
 
 import chronik
+from chronik._jobs.client import letters
+from chronik._jobs.client.group_setup import GroupSetup
 from chronik._kafka.client.administration import topics
-from chronik._kafka.client.queues import letters
-from chronik._kafka.client.queues.group_setup import GroupSetup
 from tests.integration.commands import administer
 from tests.integration.nodes import FEW_COORDINATORS, in_sync
 from tests.integration.older import older_version

@@ -9,14 +9,14 @@ from unittest.mock import patch
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
+from chronik._jobs.client import letters, resending
+from chronik._jobs.client.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, GroupSetup
+from chronik._jobs.client.unfinished import BEGINNING, Place, Selection
+from chronik._jobs.dead_letters import LETTER_HOLD
+from chronik._jobs.queries import LetterState
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues import letters, resending
-from chronik._kafka.client.queues.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, GroupSetup
-from chronik._kafka.client.queues.jobs import BEGINNING, Place, Selection
-from chronik._kafka.dead_letters import LETTER_HOLD
-from chronik._kafka.jobs import LetterState
 from chronik._kafka.records.reader import Record
 from cli.ctl.failures import commonest
 from tests.processes import WAIT_S, wait_until
@@ -115,7 +115,7 @@ def test_random_steps_of_operators_against_a_model(shop, seed):
             assert shop.resend_at_once(group, targets, edited) == len(chosen)
             states |= dict.fromkeys(chosen, LetterState.RESENT)
         else:
-            with patch.object(letters, "touch", side_effect=InterruptedError), suppress(InterruptedError):
+            with patch.object(letters, "send_action", side_effect=InterruptedError), suppress(InterruptedError):
                 letters.resend(shop.client, group, targets, edited)
         for name in GROUPS:
             assert shop.work(name) == sorted((one[1], b"edited" if edited else b"job") for one in chosen if one[0] == name and one not in copied)

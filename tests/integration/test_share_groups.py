@@ -10,10 +10,10 @@ from confluent_kafka import AcknowledgeType, Producer, ShareConsumer, TopicParti
 from confluent_kafka.admin import AdminClient
 from typer.testing import CliRunner
 
+from chronik._jobs.dead_letters import MESSAGE_HEADER
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client, parse_servers
-from chronik._kafka.client.queues import share_consumer
-from chronik._kafka.dead_letters import MESSAGE_HEADER
+from chronik._kafka.client.sharing import consumer as share_consumer
 from chronik._kafka.sharing import Verdict
 from cli.ctl.app import app
 from tests.processes import wait_until

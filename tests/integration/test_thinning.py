@@ -9,9 +9,9 @@ import pytest
 from benchmarks.browser import chromium
 from broker.backup.archive import Archive
 from broker.remote.bucket import open_bucket
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client, parse_servers
-from chronik._kafka.holds import HOLD_HEADER
 from tests.integration.buckets import GROUPS, OFTEN, TIERED, environment_of, restoring, wait_saved, wait_tier
 from tests.integration.commands import ctl
 from tests.integration.console import opened
@@ -30,7 +30,7 @@ def send_jobs(cluster, topic, settings, size):
     make_topic(cluster, topic, 1, len(cluster.nodes), JOBS | settings)
     producer = producer_of(cluster)
     for offset, value in DELAYED:
-        write(producer, topic, [value], headers={HOLD_HEADER: str(int(time.time()) + 365 * 86_400)})
+        write(producer, topic, [value], headers={DELIVER_AT: str(int(time.time()) + 365 * 86_400)})
         write(producer, topic, [b"%*d" % (size, offset + number) for number in range(100)])
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from broker.shares.dead_letters import ENABLE
 from broker.shares.trend import FAILING_MS
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches
@@ -70,7 +70,7 @@ class Model:
         times = [bench.wall_ms + random.randrange(9000) for _ in range(random.choice((1, 20)))]
         for offset in range(len(self.times), len(self.times) + random.randint(1, 20)):
             key, due_ms = b"%d" % random.randrange(60), random.choice(times) if random.random() < delayed else 0
-            records.append(Record(0, bench.wall_ms, key, b"%d" % offset, [(HOLD_HEADER, b"%d" % due_ms)] if due_ms else ()))
+            records.append(Record(0, bench.wall_ms, key, b"%d" % offset, [(DELIVER_AT, b"%d" % due_ms)] if due_ms else ()))
             if self.kind == "compacted" and key in self.keys:
                 self.replaced.add(self.keys[key])
             self.keys[key], self.jobs[offset] = offset, Job(due_ms)

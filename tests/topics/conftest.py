@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.sharing import Verdict
 from chronik._topics import handlers, hooks
 

@@ -18,7 +18,7 @@ SECURED = pytest.mark.chronik(users={"shop": "secret", "root": "secret"}, acls=T
 
 @pytest.fixture(autouse=True)
 def _frequent_heartbeats(monkeypatch):
-    monkeypatch.setattr("chronik._kafka.client.queues.share_membership.REFRESH_S", 0.2)
+    monkeypatch.setattr("chronik._kafka.client.sharing.membership.REFRESH_S", 0.2)
 
 
 def handler(topic, group, seen, **arguments):

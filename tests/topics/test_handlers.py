@@ -12,7 +12,7 @@ from confluent_kafka import Producer
 from freezegun import freeze_time
 
 import chronik
-from chronik._kafka.client.queues.resending import resend
+from chronik._jobs.client.resending import resend
 from tests.topics.support import PATIENCE_S, Order, client_of, reasons, settings, values
 
 orders = chronik.Topic("orders", Order)

@@ -9,9 +9,9 @@ import pytest
 
 import chronik
 from chronik._cluster import redirection
+from chronik._jobs.client import letters
+from chronik._jobs.client.unfinished import Selection
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues import letters
-from chronik._kafka.client.queues.jobs import Selection
 from chronik._kafka.records.reader import Record
 from chronik._topics import ids
 from tests.integration import jobs

@@ -5,14 +5,14 @@ from uuid import uuid4
 
 import pytest
 
+from chronik._jobs.client.requests import send_action
+from chronik._jobs.client.unfinished import BEGINNING, JobList, Selection
+from chronik._jobs.delays import DELIVER_AT
+from chronik._jobs.queries import JobAction, JobState
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues.job_requests import touch
-from chronik._kafka.client.queues.jobs import BEGINNING, JobList, Selection
-from chronik._kafka.jobs import JobAction, JobState
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import DELIVER_AT
 from tests.conditions import WAIT_S
 
 COUNT = 2_500
@@ -52,7 +52,7 @@ def test_pages_have_each_match_once(backlog):
 def test_an_action_changes_what_was_counted(backlog):
     def act(action, selection):
         targets = JobList(*backlog, selection).targets()
-        changed = touch(*backlog, action, targets).jobs
+        changed = send_action(*backlog, action, targets).jobs
         assert changed == sum(one.size for one in targets)
         return changed
 

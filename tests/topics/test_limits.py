@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 
 import chronik
-from chronik._kafka.limits import DECLARED, KEY_LATEST, RATE
+from chronik._jobs.limits import DECLARED, KEY_LATEST, RATE
 from chronik._topics import handlers
 from tests.topics.support import PATIENCE_S, settings
 
@@ -140,7 +140,7 @@ async def test_the_limits_of_a_canary_end_with_it(kafka, caplog, monkeypatch, ca
     def canary(value):
         pass
 
-    monkeypatch.setattr("chronik._kafka.client.queues.share_membership.REFRESH_S", 0.2)
+    monkeypatch.setattr("chronik._kafka.client.sharing.membership.REFRESH_S", 0.2)
     calls.handler(group="crm", rate="2/s")(ignore)
     calls.handler(group="crm", **canary_limits)(canary)
     async with chronik.running(ignore):

@@ -13,7 +13,7 @@ import pytest
 import chronik
 import chronik.celery
 from chronik._cluster import redirection
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.sharing.consumer import ShareConsumer
 from tests.conditions import until
 from tests.integration.older import older_version
 from tests.processes import ProcessCluster
@@ -42,9 +42,9 @@ EARLIEST = {"share.auto.offset.reset": "earliest"}
 @pytest.fixture
 def _patient_fetches(monkeypatch):
     """A response that waited behind the fetch of an idle handler would never come."""
-    monkeypatch.setattr("chronik._kafka.client.queues.share_session.WAIT_MS", 3_600_000)
-    monkeypatch.setattr("chronik._kafka.client.queues.share_pump.SILENCE_S", 3600)
-    monkeypatch.setattr("chronik._kafka.client.queues.share_consumer.CLOSE_S", 1)
+    monkeypatch.setattr("chronik._kafka.client.sharing.session.WAIT_MS", 3_600_000)
+    monkeypatch.setattr("chronik._kafka.client.sharing.pump.SILENCE_S", 3600)
+    monkeypatch.setattr("chronik._kafka.client.sharing.consumer.CLOSE_S", 1)
 
 
 async def take_turns(url, is_over):

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 import chronik
-from chronik._kafka.client.queues.provisioning import ensure_topic
+from chronik._jobs.client.provisioning import ensure_topic
 from chronik._topics.schedules import ticker
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.states import with_manual_run

@@ -10,9 +10,9 @@ import pytest
 from confluent_kafka import Producer
 
 import chronik
+from chronik._jobs.client.listing import JobListing
+from chronik._jobs.client.unfinished import Selection
 from chronik._kafka.client.administration import groups, topics
-from chronik._kafka.client.queues.board import Board
-from chronik._kafka.client.queues.jobs import Selection
 from chronik._topics.schedules import ticker
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.states import Run, State, with_manual_run, with_tick
@@ -81,7 +81,7 @@ def test_a_run_has_a_timeout_attempts_and_a_dead_letter(kafka):
     second = kafka.tick(report)
     kafka.run(report)
     with client_of(kafka) as client:
-        Board(client, QUEUE, Selection()).plan("resend").apply(client)
+        JobListing(client, QUEUE, Selection()).plan("resend").apply(client)
     kafka.run(report)
     assert calls == [(first, 1), (first, 2), (second, 1), (first, 1)]
     assert kafka.tick(report) == second + HOUR
@@ -160,7 +160,7 @@ async def test_a_removed_schedule_leaves_no_job(kafka, store):
         await has_rule(kafka, store, f"{YEARLY} in UTC")
         await kafka.async_wait_for(lambda: kafka.lag(QUEUE) == 0, WAIT_S)
     with client_of(kafka) as client:
-        assert Board(client, QUEUE, Selection()).page(10).rows == []
+        assert JobListing(client, QUEUE, Selection()).page(10).rows == []
 
 
 async def test_a_deleted_group_repeats_at_most_the_last_run_and_a_deleted_topic_comes_back(kafka, store):

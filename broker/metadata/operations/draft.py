@@ -20,7 +20,7 @@ from broker.metadata.topic_names import folded
 from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
 from broker.settings.share_groups import TOPIC_GROUP
-from chronik._kafka.dead_letters import LETTER_HOLD
+from chronik._jobs.dead_letters import LETTER_HOLD
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.acls import Acl
 from wal.entry import GroupId

@@ -13,9 +13,9 @@ from broker.settings import SettingDefinition
 from broker.settings.client_metrics import CLIENT_METRICS_SETTINGS, subscription_of
 from broker.settings.groups import GROUP_SETTINGS, check_group_configs
 from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
+from chronik._jobs.limits import LIMIT_SETTINGS
+from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.limits import LIMIT_SETTINGS
-from chronik._kafka.sharing import PAUSED_TOPICS
 
 GROUPS_MAX = 10_000
 CHARACTERS_MAX = 4096

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from broker.metrics import COUNTER, GAUGE, Family, Sample, gauge
 from broker.node.parts.consumer_lag import GroupLag
 from broker.shares.service import ShareService
-from chronik._kafka.sharing import CHOSEN_OBSTACLES
+from chronik._jobs.obstacles import CHOSEN_OBSTACLES
 
 EVENTS = (
     "delivered",

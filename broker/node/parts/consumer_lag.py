@@ -30,9 +30,9 @@ from broker.shares.service import ShareService
 from broker.shares.trend import Point, Trend
 from broker.shares.unread import topics_by_named_group, topics_of, with_unread
 from broker.shares.watching import judge
-from chronik._kafka.dead_letters import PROGRESS_SUFFIX
+from chronik._jobs.dead_letters import PROGRESS_SUFFIX
+from chronik._jobs.obstacles import Obstacle
 from chronik._kafka.errors import KafkaError
-from chronik._kafka.sharing import Obstacle
 from raft.api import Clock
 from wal.entry import GroupId
 

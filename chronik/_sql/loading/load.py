@@ -10,10 +10,10 @@ from typing import Self
 import pyarrow as pa
 
 from chronik._formats.framing import schema_name
+from chronik._jobs.client.provisioning import ensure_topic, find_topic, request_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.options import ProducerOptions
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues.provisioning import ensure_topic, find_topic, request_topic
 from chronik._sql import reading
 from chronik._sql.decoding import split_by_schema
 from chronik._sql.errors import SqlError, WriteError

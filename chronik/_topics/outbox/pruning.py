@@ -14,12 +14,12 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from chronik._clock import monotonic
+from chronik._jobs.client.letters import LetterList
+from chronik._jobs.client.unfinished import BEGINNING, JobList, Place, Selection
+from chronik._jobs.record_ids import id_of
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
-from chronik._kafka.client.queues.jobs import BEGINNING, JobList, Place, Selection
-from chronik._kafka.client.queues.letters import LetterList
-from chronik._kafka.record_ids import id_of
 from chronik._topics.errors import TopicError, explained
 from chronik._topics.link import Link
 from chronik._topics.outbox.database import open_database

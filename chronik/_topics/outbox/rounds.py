@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 import msgspec
 
 from chronik._clock import monotonic, wall_time
+from chronik._jobs.client.provisioning import ensure_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata, check_topic
 from chronik._kafka.client.errors import DENIED, TOO_LARGE, ClientError, LeaderRefusedError, RefusedError, refusal
 from chronik._kafka.client.producing.request import EncodedBatch, produce
-from chronik._kafka.client.queues.provisioning import ensure_topic
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.produce import PartitionProduceResponse
 from chronik._kafka.records.builder import build_batch

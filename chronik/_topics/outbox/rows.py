@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from chronik._formats.registry import RegistryRefusedError
-from chronik._kafka.record_ids import ID_HEADER, digest_id, with_id
+from chronik._jobs.record_ids import ID_HEADER, digest_id, with_id
 from chronik._kafka.records.reader import Record
 from chronik._topics.outbox.store import ROW_BYTES_MAX, Row
 from chronik._topics.record import header_bytes

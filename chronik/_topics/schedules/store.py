@@ -7,14 +7,14 @@ from typing import NamedTuple, Self
 
 import msgspec
 
+from chronik._jobs.client.provisioning import request_topic
+from chronik._jobs.client.requests import ask
+from chronik._jobs.queries import JobQuery, JobState
+from chronik._jobs.settings import SCHEDULE_PREFIX
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues.job_requests import ask
-from chronik._kafka.client.queues.provisioning import request_topic
-from chronik._kafka.jobs import JobQuery, JobState
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import SCHEDULE_PREFIX
 from chronik._topics.schedules.states import HEADER, State, state_of
 from chronik._topics.times import EPOCH
 

@@ -12,10 +12,10 @@ from hashlib import blake2b
 from random import SystemRandom
 
 from chronik._clock import monotonic
+from chronik._jobs.client.provisioning import ensure_topic
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError, RefusedError
-from chronik._kafka.client.queues.provisioning import ensure_topic
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.errors import ErrorCode
 from chronik._topics.errors import explained

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from datetime import datetime
 
+from chronik._jobs.client.labels import member_name
+from chronik._jobs.dead_letters import RESENT_FOR
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.queues.reports import member_name
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
-from chronik._kafka.client.queues.share_holdings import Job
 from chronik._kafka.client.retries import Backoff
-from chronik._kafka.dead_letters import RESENT_FOR
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.client.sharing.holdings import Job
 from chronik._kafka.sharing import Verdict
 from chronik._topics.calling import Call
 from chronik._topics.errors import Reject, Retry

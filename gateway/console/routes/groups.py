@@ -8,14 +8,15 @@ from fastapi import APIRouter, Query, Response
 from pydantic import BaseModel
 
 from broker.coordinator.groups.lag import LagStatus
+from chronik._jobs.client.group_setup import DEAD_LETTER_TOPIC
+from chronik._jobs.client.listing import JobListing
+from chronik._jobs.client.pausing import paused_topics
+from chronik._jobs.client.unfinished import Place, Selection
+from chronik._jobs.obstacles import Obstacle
+from chronik._jobs.settings import ALL_TOPICS
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.errors import ClientError
-from chronik._kafka.client.queues.board import Board
-from chronik._kafka.client.queues.group_setup import DEAD_LETTER_TOPIC
-from chronik._kafka.client.queues.jobs import Place, Selection
-from chronik._kafka.client.queues.pausing import paused_topics
 from chronik._kafka.security.acls import Resource
-from chronik._kafka.sharing import ALL_TOPICS, Obstacle
 from gateway.console.record_states import state_in
 from gateway.console.routes.schedules import is_stopped_schedule
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
@@ -126,7 +127,7 @@ def _queue(visit: Visit, found: dict[str, Any], watched: dict[str, Any]) -> dict
         "history": watched.get("history", ()),
     }
     try:
-        return queue | {"summary": Board(visit.client, group, Selection()).summary()}
+        return queue | {"summary": JobListing(visit.client, group, Selection()).summary()}
     except ClientError as error:  # for example, before an upgrade is finalized
         return queue | {"problem": str(error)}
 

@@ -11,13 +11,13 @@ from fastapi import APIRouter, Query, Response
 from admin_api.job_models import JobFilter, JobIntent, JobPlan, JobScope, JobSearch
 from chronik._formats import exact_json
 from chronik._formats.json_jobs import job_to_json
-from chronik._kafka.client.queues import letters
-from chronik._kafka.client.queues.board import STATES, Board
-from chronik._kafka.client.queues.job_plans import Plan
-from chronik._kafka.client.queues.jobs import Place, Selection
-from chronik._kafka.client.queues.pausing import set_paused
-from chronik._kafka.dead_letters import origin_of
-from chronik._kafka.job_reports import JobFacts
+from chronik._jobs.client import letters
+from chronik._jobs.client.listing import STATES, JobListing
+from chronik._jobs.client.pausing import set_paused
+from chronik._jobs.client.plans import Plan
+from chronik._jobs.client.unfinished import Place, Selection
+from chronik._jobs.dead_letters import origin_of
+from chronik._jobs.reports import JobFacts
 from chronik._kafka.records.reader import Record
 from gateway.console.display import Display
 from gateway.console.reading import read_one
@@ -34,10 +34,10 @@ class EditedLetter(NewRecord):
     letter: Stored
 
 
-def _board(visit: Visit, wanted: JobFilter) -> Board:
+def _board(visit: Visit, wanted: JobFilter) -> JobListing:
     key = None if wanted.key is None else wanted.key.encode()
     selection = Selection(topic=wanted.topic, partition=wanted.partition, offset=wanted.offset, key=key, exception=wanted.exception)
-    return Board(visit.client, wanted.group, selection, (wanted.state,) if wanted.state else STATES)
+    return JobListing(visit.client, wanted.group, selection, (wanted.state,) if wanted.state else STATES)
 
 
 def _page(visit: Visit, search: JobSearch, show: Callable[[JobFacts, Record], dict[str, Any]]) -> dict[str, Any]:
@@ -61,7 +61,7 @@ def whole_jobs(visit: Reading, search: Annotated[JobSearch, Query()]) -> Respons
 
 @admin_routes.get("/jobs/summary")
 def summary(visit: Reading, scope: Annotated[JobScope, Query()]) -> Response:
-    return answer(Board(visit.client, scope.group, Selection(topic=scope.topic)).summary())
+    return answer(JobListing(visit.client, scope.group, Selection(topic=scope.topic)).summary())
 
 
 @routes.get("/jobs/plan")

@@ -8,12 +8,12 @@ from typing import Any
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
+from chronik._jobs.client import letters
+from chronik._jobs.client.unfinished import Place, Selection
+from chronik._jobs.dead_letters import Origin, has_content, origin_of, resent
+from chronik._jobs.record_ids import identified
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues import letters
-from chronik._kafka.client.queues.jobs import Place, Selection
-from chronik._kafka.dead_letters import Origin, has_content, origin_of, resent
-from chronik._kafka.record_ids import identified
 from chronik._kafka.records.reader import Record
 from gateway.console.display import PARTS, Display, Typed
 from gateway.console.reading import read_one

@@ -17,14 +17,14 @@ from pydantic import BaseModel, Field
 from chronik._formats import exact_json
 from chronik._formats.celery_tasks import task_of
 from chronik._formats.json_records import to_json
+from chronik._jobs.client.letters import state_of
+from chronik._jobs.client.unfinished import Place
+from chronik._jobs.dead_letters import MESSAGE_HEADER, RESENT_FOR, origin_of, resent, unmarked
+from chronik._jobs.record_ids import without_id
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.client.queues.jobs import Place
-from chronik._kafka.client.queues.letters import state_of
-from chronik._kafka.dead_letters import MESSAGE_HEADER, RESENT_FOR, origin_of, resent, unmarked
-from chronik._kafka.record_ids import without_id
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Operation, Resource
 from gateway.console.display import PARTS, Display, plain

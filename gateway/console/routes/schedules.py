@@ -7,14 +7,14 @@ from typing import Any
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
+from chronik._jobs.client.letters import LetterList
+from chronik._jobs.client.pausing import paused_topics
+from chronik._jobs.client.provisioning import find_topic
+from chronik._jobs.client.unfinished import Place, Selection
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
-from chronik._kafka.client.queues.jobs import Place, Selection
-from chronik._kafka.client.queues.letters import LetterList
-from chronik._kafka.client.queues.pausing import paused_topics
-from chronik._kafka.client.queues.provisioning import find_topic
 from chronik._kafka.security.acls import Resource
 from chronik._topics.schedules.states import State, with_manual_run
 from chronik._topics.schedules.store import PREFIX, Look, Store

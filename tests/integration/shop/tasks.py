@@ -15,7 +15,7 @@ from kombu import Queue
 from kombu.common import Broadcast
 
 import chronik.celery  # noqa: F401
-from chronik._kafka.client.queues.share_consumer import ShareConsumer
+from chronik._kafka.client.sharing.consumer import ShareConsumer
 
 SETTINGS = "SHOP_SETTINGS"
 JOURNAL = "SHOP_JOURNAL"

@@ -9,8 +9,8 @@ from functools import partial
 from types import SimpleNamespace
 
 from broker.metadata.operations.operations import NewTopic
-from chronik._kafka.dead_letters import resent, with_ticket
-from chronik._kafka.jobs import END, LetterAction
+from chronik._jobs.dead_letters import resent, with_deduplication_id
+from chronik._jobs.queries import END, LetterAction
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from tests.simulation.invariants import Broken
@@ -97,8 +97,8 @@ class LetterCluster(QueueCluster):
         job = Record(offset, process.node.base.wall_time_ms(), None, b"%d" % offset)
         target.history.sent.add(job.value)
         letter = job._replace(timestamp=0)
-        own = with_ticket(resent(job, "g"), COPIES, letter, (topic_id, 0))
-        foreign = with_ticket(resent(job._replace(value=FOREIGN), "h"), COPIES, letter, (topic_id, 1))
+        own = with_deduplication_id(resent(job, "g"), COPIES, letter, (topic_id, 0))
+        foreign = with_deduplication_id(resent(job._replace(value=FOREIGN), "h"), COPIES, letter, (topic_id, 1))
         batch = memoryview(build_batch([foreign, own]))
         process.clock.run(lambda: process.partitions[target.group].append(batch, -1, partial(self._copied, topic_id, offset)))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 
 from broker.shares.pace import ANSWER_MS_MAX
-from chronik._kafka.limits import KEY_CONCURRENCY, KEY_LATEST, RATE
+from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.cluster import GROUP
 from tests.simulation.queues.members import Deliveries

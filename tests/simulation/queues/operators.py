@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from chronik._kafka.jobs import JobAction
-from chronik._kafka.sharing import ALL_TOPICS, PAUSED_TOPICS
+from chronik._jobs.queries import JobAction
+from chronik._jobs.settings import ALL_TOPICS, PAUSED_TOPICS
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.cluster import GROUP
 from tests.simulation.queues.members import Deliveries

@@ -13,7 +13,7 @@ from broker.remote.bucket import MissingObject
 from broker.remote.spans import generation_of, unpack_index
 from broker.tiering.objects import parse_name
 from chronik._base.errors import DamageError
-from chronik._kafka.holds import HOLD_HEADER
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
@@ -53,7 +53,7 @@ class Sender(Producer):
 
     def _delay(self, delay_ms):
         now_ms = WALL_MS + self.cluster.scheduler.now_us // 1000
-        headers = {self.values[-1]: ((HOLD_HEADER, b"%d" % (now_ms + delay_ms)),)}
+        headers = {self.values[-1]: ((DELIVER_AT, b"%d" % (now_ms + delay_ms)),)}
         records = [Record(0, now_ms, self.cluster.key_of(value), value, headers.get(value, ())) for value in self.values]
         self.batch = bytes(build_batch(records, producer=(1000 + self.number, 0, self.sequence)))
         if delay_ms == YEAR_MS:

@@ -8,8 +8,8 @@ import msgspec
 
 from broker.network.turns import CpuMeter
 from broker.node.apis import SERVED_APIS
+from chronik._jobs.queries import JobAnswer, JobQuery
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.jobs import JobAnswer, JobQuery
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
 from chronik._kafka.protocol._generated import share_acknowledge, share_fetch

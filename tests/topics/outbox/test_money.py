@@ -15,9 +15,9 @@ from dataclasses import asdict
 import psycopg
 import pytest
 
+from chronik._jobs.client import letters
+from chronik._jobs.client.unfinished import JobList, Selection
 from chronik._kafka.client.administration import topics
-from chronik._kafka.client.queues import letters
-from chronik._kafka.client.queues.jobs import JobList, Selection
 from chronik._topics.outbox.lease import LEASE_S
 from tests.conditions import WAIT_S
 from tests.examples import some

@@ -101,10 +101,11 @@ def test_the_pytest_plugin_leaves_the_form_open():
 IMPORT_THE_LIBRARY = """
 import importlib, pkgutil, sys
 before = set(sys.modules)
-import chronik._kafka
-for module in pkgutil.walk_packages(chronik._kafka.__path__, "chronik._kafka."):
-    if "._generated." not in module.name:
-        importlib.import_module(module.name)
+import chronik._jobs, chronik._kafka
+for package in (chronik._jobs, chronik._kafka):
+    for module in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
+        if "._generated." not in module.name:
+            importlib.import_module(module.name)
 print(*{name.partition(".")[0] for name in sys.modules.keys() - before} - sys.stdlib_module_names)
 """
 

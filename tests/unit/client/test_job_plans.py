@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from chronik._kafka.client.queues.job_plans import Plan
-from chronik._kafka.client.queues.job_requests import Targets
-from chronik._kafka.client.queues.jobs import joined
+from chronik._jobs.client.plans import Plan
+from chronik._jobs.client.requests import Targets
+from chronik._jobs.client.unfinished import joined
 from tests.examples import examples
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from chronik._jobs import client as job_client
 from chronik._kafka import client as library
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.errors import (
@@ -81,8 +82,9 @@ def test_each_front_end_adds_its_own_advice():
 
 def test_the_library_names_no_flag():
     """Only `kraft-ctl` writes contexts, so their errors name it for all programs."""
-    texts = {path.name: path.read_text(encoding="utf-8") for path in Path(library.__file__).parent.rglob("*.py")}
-    assert len(texts) > 30 and [name for name, text in texts.items() if re.search(r"--[a-z]{3}", text)] == ["contexts.py"]
+    paths = [path for package in (library, job_client) for path in Path(package.__file__).parent.rglob("*.py")]
+    texts = {path: path.read_text(encoding="utf-8") for path in paths}
+    assert len(texts) > 30 and [path.name for path, text in texts.items() if re.search(r"--[a-z]{3}", text)] == ["contexts.py"]
 
 
 def test_the_table_is_that_of_kafka():

@@ -9,10 +9,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from chronik._kafka.client.queues import share_pump, share_session
-from chronik._kafka.client.queues.share_holdings import Holdings, Job, TopicIdPartition
-from chronik._kafka.client.queues.share_session import HEAD_START_S
 from chronik._kafka.client.retries import Backoff
+from chronik._kafka.client.sharing import pump as share_pump
+from chronik._kafka.client.sharing import session as share_session
+from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
+from chronik._kafka.client.sharing.session import HEAD_START_S
 from chronik._kafka.protocol._generated import share_fetch
 from chronik._kafka.protocol._generated.share_acknowledge import ShareAcknowledgeRequest
 from chronik._kafka.records.builder import build_batch

@@ -5,14 +5,14 @@ from random import Random
 import pytest
 
 from broker.shares.table import GROUP_BYTES, RUN_BYTES
-from chronik._kafka.holds import HOLD_HEADER, TIME_MS_MAX, held_until_ms
+from chronik._jobs.delays import DELIVER_AT, TIME_MS_MAX, due_time_ms
 from chronik._kafka.records.reader import read_batches
 from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
 
 def until(time_ms):
-    return [(HOLD_HEADER, b"%d" % time_ms)]
+    return [(DELIVER_AT, b"%d" % time_ms)]
 
 
 def test_the_delay_doubles_up_to_its_limit():
@@ -44,7 +44,7 @@ def test_a_delay_blocks_nothing_and_survives_a_crash():
 def test_held_records_come_at_their_time(codec, caplog):
     bench = Bench()
     due_ms = bench.wall_ms + 8000
-    bench.produce(6, {1: until(due_ms + 1000), 2: until(5), 3: until(due_ms), 4: [(HOLD_HEADER, b"soon")]}, codec=codec)
+    bench.produce(6, {1: until(due_ms + 1000), 2: until(5), 3: until(due_ms), 4: [(DELIVER_AT, b"soon")]}, codec=codec)
     member = bench.join()
     assert list(member.fetch()) == [0, 2, 4, 5]
     assert [record.offset for record in read_batches(member.parts[0].records)] == [0, 2, 4, 5]
@@ -107,7 +107,7 @@ DATES = [b'"2023-11-14T22:13:20Z"', b"2023-11-14 23:13:20.000+01:00", b"2023-11-
 
 @pytest.mark.parametrize("value", [*NUMBERS, *DATES, (1_700_000_000_000).to_bytes(8), (1_700_000_000).to_bytes(8)])
 def test_forms_of_a_time(value):
-    assert held_until_ms([(HOLD_HEADER, b"1"), (HOLD_HEADER, value)]) == 1_700_000_000_000
+    assert due_time_ms([(DELIVER_AT, b"1"), (DELIVER_AT, value)]) == 1_700_000_000_000
 
 
 def test_any_value_is_a_time_or_a_value_error():
@@ -116,7 +116,7 @@ def test_any_value_is_a_time_or_a_value_error():
         value = bytearray(random.choice((*NUMBERS, *DATES, b"0001-01-01T00:00:00+01:00", b"9999-12-31T23:59:59-01:00")))
         value[random.randrange(len(value))] = random.choice(b"0129-+:TZ \xff\0")
         try:
-            time_ms = held_until_ms([(HOLD_HEADER, bytes(value[: random.randrange(40)]))])
+            time_ms = due_time_ms([(DELIVER_AT, bytes(value[: random.randrange(40)]))])
         except ValueError:
             continue
         assert 0 <= time_ms <= TIME_MS_MAX

@@ -9,8 +9,8 @@ from broker.shares.cutting import OpenBatch
 from broker.shares.dead_letters import ENABLE
 from broker.shares.freshness import Freshness
 from broker.shares.jobs import Jobs
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from chronik._kafka.protocol._generated.delete_records import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic
 from chronik._kafka.records.batch import HEADER_BYTES
@@ -96,7 +96,7 @@ def test_acknowledgements_do_not_count_towards_retention_bytes():
 
 def test_status_and_age_leave_out_delayed_jobs():
     bench = Bench(broker={"group.share.record.lock.duration.ms": "2000"})
-    bench.produce(2, {0: [(HOLD_HEADER, b"%d" % (bench.wall_ms + 15_000))], 1: [(HOLD_HEADER, b"soon")]})
+    bench.produce(2, {0: [(DELIVER_AT, b"%d" % (bench.wall_ms + 15_000))], 1: [(DELIVER_AT, b"soon")]})
     member = bench.join()
     member.fetch()
     member.acknowledge((1, 1, Verdict.ACCEPT))

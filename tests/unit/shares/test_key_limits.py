@@ -9,8 +9,8 @@ import pytest
 from broker.partition.partition import Partition
 from broker.shares.lines import Lines
 from broker.shares.rounds import TURNS_MAX
+from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches
 from chronik._kafka.sharing import Verdict

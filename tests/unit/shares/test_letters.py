@@ -10,11 +10,12 @@ from broker.shares.jobs import Jobs, Position
 from broker.shares.memos import Memos
 from broker.shares.table import RUN_BYTES, SWEEP_MS
 from broker.shares.trend import FAILING_MS, OLD_POINTS, RECENT_POINTS, Trend
-from chronik._kafka.dead_letters import LETTER_HOLD, MESSAGE_HEADER, resent, with_ticket
-from chronik._kafka.jobs import LetterAction, LetterState
+from chronik._jobs.dead_letters import LETTER_HOLD, MESSAGE_HEADER, resent, with_deduplication_id
+from chronik._jobs.queries import LetterAction, LetterState
+from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import PAUSED_TOPICS, Verdict
+from chronik._kafka.sharing import Verdict
 from tests.simulation.queues.wire import jobs_answer, jobs_request, touch_request
 from tests.unit.shares.bench import Bench
 from wal.logs.store import WalStore
@@ -40,7 +41,7 @@ def state(bench, offset):
 
 
 def copy(bench, letter, group="g", topic="jobs"):
-    return with_ticket(resent(Record(0, bench.wall_ms - 9, b"%d" % letter, b"v"), group), topic, Record(letter, 0, None, None), (b"id", 0))
+    return with_deduplication_id(resent(Record(0, bench.wall_ms - 9, b"%d" % letter, b"v"), group), topic, Record(letter, 0, None, None), (b"id", 0))
 
 
 def append(bench, *records, codec=0):

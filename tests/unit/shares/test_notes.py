@@ -7,7 +7,7 @@ import pytest
 from broker.partition.runs import Run
 from broker.shares.dead_letters import ENABLE
 from broker.shares.reasons import ENTRY_BYTES, Reasons
-from chronik._kafka.dead_letters import MESSAGE_HEADER
+from chronik._jobs.dead_letters import MESSAGE_HEADER
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import DELAY_MS_MAX, REASON_BYTES_MAX, Verdict, shortened
 from tests.unit.shares.bench import Bench

@@ -7,8 +7,8 @@ from broker.shares import loading
 from broker.shares.context import KEY_LIMIT
 from broker.shares.cutting import OpenBatch
 from broker.shares.jobs import Jobs
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.builder import build_batch
@@ -25,7 +25,7 @@ ACCEPT, RELEASE, REJECT = Verdict.ACCEPT, Verdict.RELEASE, Verdict.REJECT
 
 
 def send(bench, keys, delay_ms=0, codec=0):
-    headers = [(HOLD_HEADER, b"%d" % (bench.wall_ms + delay_ms))] if delay_ms else ()
+    headers = [(DELIVER_AT, b"%d" % (bench.wall_ms + delay_ms))] if delay_ms else ()
     batch = build_batch([Record(0, bench.wall_ms, None if key == "-" else key.encode(), b"", headers) for key in keys], codec)
     assert not bench.result(lambda done: bench.partition().append(memoryview(batch), -1, done)).error
 

@@ -7,8 +7,8 @@ import pytest
 
 from broker.shares.ledger import RUNS_PER_STEP
 from broker.shares.sessions import RECONNECT_MS
+from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.sharing import PREFETCH, RECLAIM_MS, Verdict
 from tests.examples import examples
 from tests.unit.shares.bench import Bench, Member
@@ -62,7 +62,7 @@ def test_only_the_first_delivery_and_begun_ones_count():
 
 def test_a_worker_takes_its_locks_to_a_new_leader_that_has_never_heard_of_them():
     bench = queue(1)
-    bench.produce(3, headers={1: [(HOLD_HEADER, b"%d" % (bench.wall_ms + 3_600_000))]})
+    bench.produce(3, headers={1: [(DELIVER_AT, b"%d" % (bench.wall_ms + 3_600_000))]})
     assert Worker(bench, "a").fetch() == {0: 1, 1: 1, 3: 1}
     bench.restart()
     other, holder = Worker(bench, "b"), Worker(bench, "a")
@@ -81,7 +81,7 @@ def test_a_lock_is_reclaimed_behind_a_backlog_of_delayed_jobs():
     bench = queue(1)
     count = RUNS_PER_STEP + 20
     due_ms = bench.wall_ms + 5_000
-    bench.produce(count, headers={place: [(HOLD_HEADER, b"%d" % (due_ms + place))] for place in range(count)})
+    bench.produce(count, headers={place: [(DELIVER_AT, b"%d" % (due_ms + place))] for place in range(count)})
     holder = Worker(bench, "a")
     assert holder.fetch() == {0: 1}
     assert not holder.say(0, Verdict.ACCEPT)

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from broker.coordinator.groups.share.pacing import Pacer
-from chronik._kafka.limits import KEY_CONCURRENCY, KEY_LATEST, RATE, Entry, Rate, entry_for, read_entries, read_rate
+from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE, Entry, Rate, entry_for, read_entries, read_rate
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from tests.examples import examples

@@ -3,9 +3,10 @@
 import pytest
 
 from broker.shares.freshness import Freshness
+from chronik._jobs.queries import LetterAction
+from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.jobs import LetterAction
-from chronik._kafka.sharing import UNREAD_MS, Verdict
+from chronik._kafka.sharing import Verdict
 from tests.restored import payloads_of
 from tests.simulation.queues.wire import group_settings
 from tests.simulation.workload import decode_values

@@ -5,10 +5,11 @@ from random import Random
 
 import pytest
 
+from chronik._jobs.delays import DELIVER_AT
+from chronik._jobs.queries import END, FAILURE_HEADER, JobState
+from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.holds import HOLD_HEADER
-from chronik._kafka.jobs import END, FAILURE_HEADER, JobState
-from chronik._kafka.sharing import PAUSED_TOPICS, Verdict
+from chronik._kafka.sharing import Verdict
 from tests.examples import examples
 from tests.simulation.queues.wire import jobs_answer, jobs_request, touch_request
 from tests.unit.shares.bench import Bench
@@ -78,7 +79,7 @@ def act(bench, model, member, random):
             new = range(model.end, model.end + 6)
             model.later.update(random.sample(new, 3))
             times = {offset: b"%d" % (bench.wall_ms + DAY_MS + random.randrange(2)) for offset in model.later.intersection(new)}
-            bench.produce(len(new), {offset - new.start: [(HOLD_HEADER, time)] for offset, time in times.items()}, key=None)
+            bench.produce(len(new), {offset - new.start: [(DELIVER_AT, time)] for offset, time in times.items()}, key=None)
             model.open.update(new)
             model.end = new.stop
         case "fetch":
@@ -155,7 +156,7 @@ def test_a_job_shows_its_worker_and_its_last_exception_also_on_the_next_leader()
 
 def test_a_record_that_repeats_a_failed_job_is_retrying():
     bench = Bench()
-    later = (HOLD_HEADER, b"%d" % (bench.wall_ms + DAY_MS))
+    later = (DELIVER_AT, b"%d" % (bench.wall_ms + DAY_MS))
     bench.produce(2, {0: [later], 1: [later, (FAILURE_HEADER, b"OSError: \xff")]})
     bench.join().fetch()
     assert counted(bench) == {(JobState.DELAYED, ""): 1, (JobState.RETRYING, "OSError"): 1}

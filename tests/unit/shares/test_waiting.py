@@ -9,12 +9,13 @@ from broker.node.parts.consumer_lag import Waiting
 from broker.shares import queues
 from broker.shares.jobs import Jobs
 from broker.shares.keeping import Keeper
+from chronik._jobs.delays import DELIVER_AT
+from chronik._jobs.obstacles import Obstacle
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.holds import HOLD_HEADER
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import Obstacle, Verdict
+from chronik._kafka.sharing import Verdict
 from cli.ctl.lag import QUEUE_REASONS, waiting_lines
 from tests.unit.shares.bench import Bench, Member
 
@@ -163,7 +164,7 @@ def test_jobs_that_are_delayed_while_no_member_runs_are_not_due():
     bench = Bench()
     finish(bench, 0)
     for delay_ms in (60_000, 50_000):
-        bench.produce(1500, {place: [(HOLD_HEADER, b"%d" % (bench.wall_ms + delay_ms))] for place in range(1500)})
+        bench.produce(1500, {place: [(DELIVER_AT, b"%d" % (bench.wall_ms + delay_ms))] for place in range(1500)})
     bench.restart()
     bench.wait(8000)
     assert (bench.watched().status, bench.jobs()) == ("ok", Jobs(delayed=3000))

@@ -9,7 +9,7 @@ from collections import deque
 from math import ceil
 from typing import NamedTuple
 
-from chronik._kafka.limits import Rate
+from chronik._jobs.limits import Rate
 
 MARGIN = 1.02
 """A period counts as so much longer, because jobs need different times from their grant to their start."""

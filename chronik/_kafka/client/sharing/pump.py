@@ -12,12 +12,12 @@ from math import inf
 
 from chronik._clock import monotonic
 from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableError
-from chronik._kafka.client.queues.share_channels import Channel
-from chronik._kafka.client.queues.share_holdings import Holdings, Job, TopicIdPartition
-from chronik._kafka.client.queues.share_loop import Seat, Shared
-from chronik._kafka.client.queues.share_membership import Prepare, ShareMembership
-from chronik._kafka.client.queues.share_session import Acknowledgement, Outcome, ShareSession
 from chronik._kafka.client.retries import Backoff
+from chronik._kafka.client.sharing.channels import Channel
+from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
+from chronik._kafka.client.sharing.loop import Seat, Shared
+from chronik._kafka.client.sharing.membership import Prepare, ShareMembership
+from chronik._kafka.client.sharing.session import Acknowledgement, Outcome, ShareSession
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import RECLAIM_MS, Verdict
 

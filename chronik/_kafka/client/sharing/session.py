@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from chronik._clock import monotonic
 from chronik._kafka.client.errors import LeaderRefusedError, RefusedError, check
-from chronik._kafka.client.queues.share_channels import Channel
-from chronik._kafka.client.queues.share_holdings import Job, TopicIdPartition
+from chronik._kafka.client.sharing.channels import Channel
+from chronik._kafka.client.sharing.holdings import Job, TopicIdPartition
 from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
 from chronik._kafka.records.reader import Record, RecordError, read_batches
 from chronik._kafka.sharing import CLOSE, EPOCH_MAX, OPEN, PREFETCH, CallRules, Verdict

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 
+from chronik._jobs.client.provisioning import DEAD_LETTERS, ensure_topic, request_topic
+from chronik._jobs.dead_letters import LETTER_HOLD
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError
-from chronik._kafka.client.queues.provisioning import DEAD_LETTERS, ensure_topic, request_topic
-from chronik._kafka.dead_letters import LETTER_HOLD
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from chronik._kafka.security.acls import Operation

@@ -12,16 +12,16 @@ from functools import cached_property
 from math import inf
 from typing import Any, NamedTuple, get_args
 
+from chronik._jobs.client.letters import Letter, LetterList
+from chronik._jobs.client.plans import ACTS_ON, Plan
+from chronik._jobs.client.unfinished import BEGINNING, JobList, ListedJob, Place, Selection
+from chronik._jobs.queries import JobState, headline_of
+from chronik._jobs.reports import Action, JobFacts, JobFailure, JobSummary, RecordPlace, State
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, Cause, RefusedError
-from chronik._kafka.client.queues.job_plans import ACTS_ON, Plan
-from chronik._kafka.client.queues.jobs import BEGINNING, JobList, ListedJob, Place, Selection
-from chronik._kafka.client.queues.letters import Letter, LetterList
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.job_reports import Action, JobFacts, JobFailure, JobSummary, RecordPlace, State
-from chronik._kafka.jobs import JobState, headline_of
 from chronik._kafka.records.reader import Record
 
 STATES: tuple[State, ...] = get_args(State)
@@ -72,7 +72,7 @@ def foreign_topic(group: str, topic: str, topics: list[str]) -> RefusedError:
     return RefusedError(f"group {group}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, reason)
 
 
-class Board:
+class JobListing:
     """The jobs that match `selection` and have one of `states`. A dead job can also be selected by the place of its letter."""
 
     def __init__(self, client: Client, group: str, selection: Selection, states: tuple[State, ...] = STATES) -> None:

@@ -7,7 +7,7 @@ import socket
 import traceback
 from uuid import uuid4
 
-from chronik._kafka.jobs import FAILURE_HEADER, FAILURES_HEADER
+from chronik._jobs.queries import FAILURE_HEADER, FAILURES_HEADER
 
 LINE_LENGTH_MAX = 300
 

@@ -16,15 +16,15 @@ from typing import NamedTuple
 import msgspec
 
 from chronik._clock import monotonic
+from chronik._jobs.client.records import JobRecords
+from chronik._jobs.client.requests import Targets, ask
+from chronik._jobs.delays import due_time_ms
+from chronik._jobs.queries import END, FAILURES_HEADER, SPANS_MAX, JobAnswer, JobQuery, JobSpan, JobState, short_key
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.client.queues.job_records import JobRecords
-from chronik._kafka.client.queues.job_requests import Targets, ask
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.holds import held_until_ms
-from chronik._kafka.jobs import END, FAILURES_HEADER, SPANS_MAX, JobAnswer, JobQuery, JobSpan, JobState, short_key
 from chronik._kafka.records.reader import Record
 
 
@@ -109,7 +109,7 @@ class JobList:
         return Page([job for tp, own in by_partition for job in self._with_blockers(tp, list(own))], following)
 
     def targets(self) -> list[Targets]:
-        """Return all jobs, for `job_requests.touch`. So an action changes only what was counted."""
+        """Return all jobs, for `requests.send_action`. So an action changes only what was counted."""
         found: list[Targets] = []
         for tp in self._partitions:
             for answer in self._answers(tp, 0):
@@ -185,7 +185,7 @@ def _own_span(record: Record, span: JobSpan, wall_ms: int) -> JobSpan:
     """Only its header shows whether an unread record is delayed."""
     if span.is_unread and record.headers:
         with suppress(ValueError):  # the leader will deliver it at once
-            due_ms = held_until_ms(record.headers)
+            due_ms = due_time_ms(record.headers)
             if due_ms > wall_ms:
                 return msgspec.structs.replace(span, state=JobState.DELAYED, due_ms=due_ms)
     return span

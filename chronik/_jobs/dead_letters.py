@@ -12,7 +12,7 @@ MESSAGE_HEADER = HEADER_PREFIX + "message"
 COUNT_HEADER = HEADER_PREFIX + "delivery.count"
 RESENT_FOR = HEADER_PREFIX + "resent.for"
 """Not in Kafka: the group whose dead letter this record repeats. The other groups have had the original."""
-TICKET_HEADER = HEADER_PREFIX + "chronik.deliver.once"
+DEDUPLICATION_HEADER = HEADER_PREFIX + "chronik.deliver.once"
 """Not in Kafka: "TICKET TIMESTAMP TOPIC". The ticket stands for the letter. The rest tells its copy from a record that has inherited the headers."""
 PROGRESS_SUFFIX = ".resent"
 """Until the upgrade to 0.6.0 is finalized, the consumer group with this suffix stores how far a share group's letters are resent."""
@@ -55,11 +55,11 @@ def resent(record: Record, group: str) -> Record:
     return record._replace(headers=(*unmarked(record).headers, (RESENT_FOR, group.encode())))
 
 
-def with_ticket(copy: Record, topic: str, letter: Record, source: tuple[bytes, int]) -> Record:
+def with_deduplication_id(copy: Record, topic: str, letter: Record, source: tuple[bytes, int]) -> Record:
     """Mark a `resent` record for `topic`. `source`: topic id and partition of its letter."""
     identity = b"%b %d %d %d" % (*source, letter.offset, letter.timestamp)
     ticket = int.from_bytes(blake2b(identity, digest_size=7).digest(), "big")
-    return copy._replace(headers=(*copy.headers, (TICKET_HEADER, f"{ticket} {copy.timestamp} {topic}".encode())))
+    return copy._replace(headers=(*copy.headers, (DEDUPLICATION_HEADER, f"{ticket} {copy.timestamp} {topic}".encode())))
 
 
 class Copy(NamedTuple):
@@ -67,14 +67,14 @@ class Copy(NamedTuple):
 
     offset: int
     group: str
-    ticket: int
+    deduplication_id: int
 
 
 def copy_of(record: Record, topic: str, batch_ms: int) -> Copy | None:
     """None for any other record. `batch_ms`: the first timestamp of its batch, which stays the sender's in a topic with LogAppendTime."""
     headers = dict(record.headers)
     group = headers.get(RESENT_FOR)
-    ticket, _, seal = (headers.get(TICKET_HEADER) or b"").partition(b" ")
+    ticket, _, seal = (headers.get(DEDUPLICATION_HEADER) or b"").partition(b" ")
     if group is None or not ticket.isdigit():
         return None
     is_own = any(seal == f"{time_ms} {topic}".encode() for time_ms in (record.timestamp, batch_ms))

@@ -9,16 +9,16 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Self
 
+from chronik._jobs.client.provisioning import find_topic
+from chronik._jobs.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_deduplication_id
+from chronik._jobs.record_ids import identified
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import TOO_LARGE, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.client.producing.producer import Producer
-from chronik._kafka.client.queues.provisioning import find_topic
-from chronik._kafka.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_ticket
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.record_ids import identified
 from chronik._kafka.records.compression import Codec
 from chronik._kafka.records.reader import Record
 
@@ -66,7 +66,7 @@ class Resender:
         for origin, letter, job in self._jobs(letters, edited):
             copy = resent(job, self._group)._replace(timestamp=now_ms)
             if source is not None:
-                copy = with_ticket(copy, origin.topic, letter, source)
+                copy = with_deduplication_id(copy, origin.topic, letter, source)
             identity = origin.offset, job.key, job.value  # after a failure, a job can have two letters
             copies.setdefault(origin[:2], {}).setdefault(identity, copy)
             sent.append(letter.offset)

@@ -15,9 +15,9 @@ from chronik._kafka.client.connection.background import BackgroundJobs
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import MetadataSnapshot
 from chronik._kafka.client.errors import NoBrokerError, RefusedError, UnreachableError, check
-from chronik._kafka.client.queues.share_holdings import TopicIdPartition
-from chronik._kafka.client.queues.share_loop import Shared
 from chronik._kafka.client.retries import Backoff
+from chronik._kafka.client.sharing.holdings import TopicIdPartition
+from chronik._kafka.client.sharing.loop import Shared
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 

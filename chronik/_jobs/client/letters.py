@@ -12,17 +12,17 @@ from math import inf
 from typing import NamedTuple
 
 from chronik._clock import monotonic
+from chronik._jobs.client.provisioning import find_topic
+from chronik._jobs.client.records import JobRecords
+from chronik._jobs.client.requests import Targets, ask, check_action, portions, send_action
+from chronik._jobs.client.resending import Resender, Resent, originals
+from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, joined
+from chronik._jobs.dead_letters import COUNT_HEADER, Origin, has_content, origin_of, reason_of, unmarked
+from chronik._jobs.queries import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError, UnsupportedApiError
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.client.queues.job_records import JobRecords
-from chronik._kafka.client.queues.job_requests import Targets, ask, check_action, portions, touch
-from chronik._kafka.client.queues.jobs import BEGINNING, Place, Selection, joined
-from chronik._kafka.client.queues.provisioning import find_topic
-from chronik._kafka.client.queues.resending import Resender, Resent, originals
-from chronik._kafka.dead_letters import COUNT_HEADER, Origin, has_content, origin_of, reason_of, unmarked
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.jobs import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception
 from chronik._kafka.records.reader import Record
 
 RESEND_LETTERS_MAX = 500
@@ -166,13 +166,13 @@ def resend(client: Client, group: str, targets: Iterable[Targets], edited: Recor
             for letters in _still_open(client, group, target):
                 sent = resender.send(letters, (target.topic_id, target.partition), edited)
                 closed = target._replace(offsets=joined(range(offset, offset + 1) for offset in sent))
-                result.count += closed.size if dry_run else touch(client, group, LetterAction.RESEND, [closed]).jobs
+                result.count += closed.size if dry_run else send_action(client, group, LetterAction.RESEND, [closed]).jobs
     return result
 
 
 def discard(client: Client, group: str, targets: Iterable[Targets]) -> int:
     """Close those of the letters that are still open, and return their number."""
-    return touch(client, group, LetterAction.DISCARD, targets).jobs
+    return send_action(client, group, LetterAction.DISCARD, targets).jobs
 
 
 def state_of(client: Client, place: Place) -> LetterState | None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from chronik._jobs.client.listing import foreign_topic, topics_of
+from chronik._jobs.reports import PauseOutcome
+from chronik._jobs.settings import ALL_TOPICS, PAUSED_TOPICS
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.queues.board import foreign_topic, topics_of
-from chronik._kafka.job_reports import PauseOutcome
-from chronik._kafka.sharing import ALL_TOPICS, PAUSED_TOPICS
 
 
 def paused_topics(client: Client, group: str) -> list[str]:

@@ -8,13 +8,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 
+from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, check
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreatableTopicConfig
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
-from chronik._kafka.sharing import UNREAD_MS
 
 MESSAGE_BYTES_MAX = 16 << 20
 UNREAD_RETENTION_MS = str(UNREAD_MS)

@@ -21,7 +21,7 @@ from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.connection.metadata import MetadataCache
 from chronik._kafka.client.connection.pool import ClientPool
 from chronik._kafka.client.connection.wakeup import Wakeup
-from chronik._kafka.client.queues.share_channels import Channels
+from chronik._kafka.client.sharing.channels import Channels
 
 HEARTBEATS_AT_ONCE = 3
 """Each needs a thread while it runs, and keeps a connection to every coordinator."""

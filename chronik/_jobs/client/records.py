@@ -7,6 +7,7 @@ from collections import deque
 from operator import attrgetter
 
 from chronik._clock import monotonic
+from chronik._jobs.queries import END, JobAnswer
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import FetchOptions
 from chronik._kafka.client.consuming.fetcher import Fetcher
@@ -14,7 +15,6 @@ from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.jobs import END, JobAnswer
 from chronik._kafka.records.reader import Record, RecordError, read_batch
 
 FETCH_BYTES = 128 << 10

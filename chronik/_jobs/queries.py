@@ -130,7 +130,7 @@ class JobAnswer(msgspec.Struct, frozen=True):
     lacks_letters: bool = False
 
 
-class Touched(msgspec.Struct, frozen=True):
+class ActionResult(msgspec.Struct, frozen=True):
     """The result of an action: the `jobs` that it has changed. `running`: those of them that a member held."""
 
     jobs: int = 0

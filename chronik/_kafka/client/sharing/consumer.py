@@ -14,11 +14,11 @@ from uuid import uuid4
 
 from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.queues.share_holdings import Holdings, Job
-from chronik._kafka.client.queues.share_loop import Seat, Shared, native
-from chronik._kafka.client.queues.share_membership import Prepare
-from chronik._kafka.client.queues.share_pump import SharePump
 from chronik._kafka.client.retries import Backoff
+from chronik._kafka.client.sharing.holdings import Holdings, Job
+from chronik._kafka.client.sharing.loop import Seat, Shared, native
+from chronik._kafka.client.sharing.membership import Prepare
+from chronik._kafka.client.sharing.pump import SharePump
 from chronik._kafka.sharing import DELAY_MS_MAX, CallRules, Verdict, shortened
 
 ERROR_GAP_S = 6.0

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from chronik._jobs.queries import ACTION_RECORDS_MAX, ActionResult, JobAction, JobAnswer, JobQuery, LetterAction
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import UnsupportedApiError, check
-from chronik._kafka.jobs import ACTION_RECORDS_MAX, JobAction, JobAnswer, JobQuery, LetterAction, Touched
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
 
@@ -44,28 +44,28 @@ def ask(client: Client, group: str, query: JobQuery) -> JobAnswer:
     return client.retry(attempt)
 
 
-def touch(client: Client, group: str, action: JobAction | LetterAction, targets: Iterable[Targets]) -> Touched:
+def send_action(client: Client, group: str, action: JobAction | LetterAction, targets: Iterable[Targets]) -> ActionResult:
     """Act on those of the jobs that are still unfinished. If a request had to be repeated, its jobs may be missing from the counts."""
-    results = [_touch(client, group, action, one, part) for one in targets for part in portions(one.offsets, ACTION_RECORDS_MAX)]
-    return Touched(sum(one.jobs for one in results), sum(one.running for one in results))
+    results = [_send_portion(client, group, action, one, part) for one in targets for part in portions(one.offsets, ACTION_RECORDS_MAX)]
+    return ActionResult(sum(one.jobs for one in results), sum(one.running for one in results))
 
 
 def check_action(client: Client, group: str, action: LetterAction, place: Targets) -> None:
     """Raise the error with which the action would be refused."""
-    _touch(client, group, action, place, [])
+    _send_portion(client, group, action, place, [])
 
 
-def _touch(client: Client, group: str, action: JobAction | LetterAction, place: Targets, offsets: list[range]) -> Touched:
+def _send_portion(client: Client, group: str, action: JobAction | LetterAction, place: Targets, offsets: list[range]) -> ActionResult:
     spans = [alter.JobOffsets(first_offset=one.start, last_offset=one.stop - 1) for one in offsets]
     change = alter.JobChange(action=action, topic_name=place.topic, topic_id=place.topic_id, partition_index=place.partition, offsets=spans)
     request = alter.AlterShareGroupOffsetsRequest(group_id=group, job_changes=[change])
 
-    def attempt() -> Touched:
+    def attempt() -> ActionResult:
         result = client.coordinator(group).ask(request, alter.AlterShareGroupOffsetsResponse)
         check(result.error_code, f"{action} for jobs of group {group} in {place.topic}-{place.partition}", result.error_message)
         if result.changed_jobs < 0:
             raise UnsupportedApiError(_UNSUPPORTED)
-        return Touched(result.changed_jobs, result.running_jobs)
+        return ActionResult(result.changed_jobs, result.running_jobs)
 
     return client.retry(attempt)
 

@@ -8,9 +8,8 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from math import ceil
 
-from chronik._kafka.sharing import DELIVER_AT
-
-HOLD_HEADER = DELIVER_AT
+DELIVER_AT = "chronik.deliver.at"
+"""Share groups get a record with this header only from the time in it on."""
 VALUE_BYTES_MAX = 100
 TIME_MS_MAX = 253_402_300_800_000
 """The end of the year 9999."""
@@ -20,9 +19,9 @@ _ZONE_NAME = re.compile(r"\[[\w/+:-]+\]$")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def held_until_ms(headers: Sequence[tuple[str, bytes | None]]) -> int:
+def due_time_ms(headers: Sequence[tuple[str, bytes | None]]) -> int:
     """The time in the last such header, 0 if there is none. Raises ValueError, whose text contains nothing of the record."""
-    value = dict(headers).get(HOLD_HEADER)
+    value = dict(headers).get(DELIVER_AT)
     if value is None:
         return 0
     if len(value) > VALUE_BYTES_MAX:

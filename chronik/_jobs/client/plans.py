@@ -1,4 +1,4 @@
-"""Actions on jobs that were counted before. A plan names offsets, so jobs that arrive while somebody reads the count stay untouched."""
+"""Actions on jobs that were counted before. A plan names offsets, so jobs that arrive while somebody reads the count stay unresult."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from typing import Annotated
 
 import msgspec
 
+from chronik._jobs.client import letters
+from chronik._jobs.client.requests import Targets, send_action
+from chronik._jobs.queries import JobAction
+from chronik._jobs.reports import Action, JobOutcome, State
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.queues import letters
-from chronik._kafka.client.queues.job_requests import Targets, touch
-from chronik._kafka.job_reports import Action, JobOutcome, State
-from chronik._kafka.jobs import JobAction
 
 ACTS_ON: dict[Action, tuple[State, ...]] = {
     "run-now": ("retrying", "delayed"),
@@ -74,9 +74,9 @@ class Plan:
         elif self.action == "discard":
             changed = letters.discard(client, self.group, self.targets)
         else:
-            touched = touch(client, self.group, JobAction(self.action), self.targets)
-            changed = touched.jobs
-            running = touched.running
+            result = send_action(client, self.group, JobAction(self.action), self.targets)
+            changed = result.jobs
+            running = result.running
         message = _DONE[self.action].format(_jobs(changed))
         remarks = list(self._remarks(self.size - changed - missing, running, missing))
         return JobOutcome(self.group, self.action, self.size, changed, running, missing, message, remarks)

@@ -1,0 +1,32 @@
+"""Names the reasons why due jobs wait. Leaders find them, and the command, the console and the metrics show them."""
+
+from enum import StrEnum
+
+
+class Obstacle(StrEnum):
+    """What keeps due jobs waiting, other than members that are busy. The admin API and the metrics show these values."""
+
+    NEVER_READ = "never_read"
+    NO_MEMBERS = "no_members"
+    NO_LEADER = "no_leader"
+    MEMBER_LIMIT = "member_limit"
+    SESSION_LIMIT = "session_limit"
+    GROUP_LIMIT = "group_limit"
+    LOCK_LIMIT = "lock_limit"
+    KEY_LIMIT = "key_limit"
+    RUN_LIMIT = "run_limit"
+    OPEN_TRANSACTION = "open_transaction"
+    DEAD_LETTER_TOPIC = "dead_letter_topic"
+    DISK_FULL = "disk_full"
+    LONG_RUNNING = "long_running"
+    KEY_BLOCKED = "key_blocked"
+    PAUSED = "paused"
+    NO_COORDINATOR = "no_coordinator"
+    RATE_LIMIT = "rate_limit"
+    KEY_CONCURRENCY = "key_concurrency"
+    KEY_ORDER = "key_order"
+    KEY_LATEST = "key_latest"
+
+
+CHOSEN_OBSTACLES = frozenset((Obstacle.RATE_LIMIT, Obstacle.KEY_CONCURRENCY, Obstacle.KEY_ORDER, Obstacle.KEY_LATEST))
+"""The group's own limits. Jobs that wait for them are no fault."""

@@ -1,1 +1,0 @@
-"""Share groups: queues whose records are acknowledged one by one."""
