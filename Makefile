@@ -41,7 +41,7 @@ help:
 
 # Start three nodes on this machine. It installs only the broker, and one client for first steps.
 cluster: $(STAMP)-cluster
-	$(BIN)/chronik-server dev --nodes 3
+	$(BIN)/chronik dev --nodes 3
 
 # Build the manual as a searchable site, build/site/index.html. It fails on a broken link or anchor.
 docs: $(STAMP)

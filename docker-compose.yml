@@ -2,8 +2,8 @@
 # Clients on this machine connect to localhost:9092,localhost:9102,localhost:9112.
 # Containers in the same network connect to node1:19092,node2:19092,node3:19092.
 # The schema registry is at http://127.0.0.1:8081 (8091, 8101); for containers at http://node1:8081 (node2, node3).
-# For a link that logs you in to the console:  docker compose exec node1 kraft-ctl console
-# Commands that change nodes run in a container, too:  docker compose exec node1 kraft-ctl rebalance
+# For a link that logs you in to the console:  docker compose exec node1 chronik console
+# Commands that change nodes run in a container, too:  docker compose exec node1 chronik rebalance
 # For clients on other machines, set CHRONIK_ADVERTISED_HOST to the name of this machine.
 name: chronik
 
@@ -22,7 +22,7 @@ x-environment: &environment
   CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR: "3"
   CHRONIK_SCHEMA_REGISTRY_PORT: "8081"
   CHRONIKCTL_BOOTSTRAP_SERVERS: 127.0.0.1:19092  # the first listener names addresses of the host
-  CHRONIK_ADMIN_TOKEN: ${CHRONIK_ADMIN_TOKEN:-}  # if set, `kraft-ctl --token` can change nodes from anywhere
+  CHRONIK_ADMIN_TOKEN: ${CHRONIK_ADMIN_TOKEN:-}  # if set, `chronik --token` can change nodes from anywhere
   CHRONIK_WAL_PROFILE: ${CHRONIK_WAL_PROFILE:-high}
   CHRONIK_LOG: ${CHRONIK_LOG:-info}
 
@@ -33,7 +33,7 @@ services:
       context: .
       dockerfile: deploy/Dockerfile
       args:
-        REVISION: ${REVISION:-}  # for `chronik-server --version`
+        REVISION: ${REVISION:-}  # for `chronik version`
     environment:
       <<: *environment
       CHRONIK_NODE_ID: "1"

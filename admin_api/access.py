@@ -80,7 +80,9 @@ def check_encrypted(scope: Scope, config: AdminConfig, local: LocalToken | None)
         return
     given = _token(request)
     if local is None or not given.startswith(PROOF) or not local.accepts(given, request.client, scope.get("server")):
-        raise Refused("unauthorized", "this port needs TLS", "write https:// before its address (kraft-ctl: --admin https://HOST:PORT --tls-ca FILE)")
+        raise Refused(
+            "unauthorized", "this port needs TLS", "write https:// before its address (for chronik: --admin https://HOST:PORT --tls-ca FILE)"
+        )
 
 
 def check(request: Request, config: AdminConfig, secured: bool | None, local: LocalToken | None) -> None:
@@ -107,11 +109,11 @@ def _operator_login(request: Request, config: AdminConfig, secured: bool | None,
 
 def _unknown(request: Request, config: AdminConfig, secured: bool | None, local: LocalToken | None) -> Refused:
     """The refusal of somebody who is neither an operator nor a user."""
-    here = "run kraft-ctl on its machine, as its user or root" + (f" (curl: -H @{local.path})" if local is not None else "")
+    here = "run the command on its machine, as its user or root" + (f" (curl: -H @{local.path})" if local is not None else "")
     set_token = "set admin.token in chronik.toml"
     container = this_container()
     if container is not None:
-        here = f"run the command in its container: {container.enter} kraft-ctl ..."
+        here = f"run the command in its container: {container.enter} chronik ..."
         set_token = "start it with CHRONIK_ADMIN_TOKEN and pass that with --token"
     if secured is None and not config.token and is_local(request):
         return Refused("no_leader", "this node is not ready, and cannot tell whether its cluster needs a token", f"see /health, or {here}")
@@ -241,4 +243,4 @@ class Gate:
             raise Refused("forbidden", "users may do this only if ACLs are enforced", "send admin.token, or switch ACLs on (docs/guides/acls.md)")
         if allowed is False:
             reason = f"ACLs do not allow User:{caller.user} to perform {rule.operation.name} on the cluster"
-            raise Refused("forbidden", reason, f"grant it with `kraft-ctl acl add USER --operation {rule.operation.name.lower()} --cluster`")
+            raise Refused("forbidden", reason, f"grant it with `chronik acl add USER --operation {rule.operation.name.lower()} --cluster`")

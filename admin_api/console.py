@@ -106,7 +106,7 @@ class _Entrance:
         return await self._proxy.forward(request, await self._handover(request, secret))
 
     async def link(self, request: Request) -> dict[str, Any]:
-        """For `kraft-ctl console`. The ticket is in the fragment, which browsers send to no server, so previews and proxies do not use it up."""
+        """For `chronik console`. The ticket is in the fragment, which browsers send to no server, so previews and proxies do not use it up."""
         was_open = not await self._gate.secured()
         caller = await self._gate.identify(request.scope)
         if not caller.operator:
@@ -158,7 +158,7 @@ def _host(request: Request) -> str:
 
 def _link_command() -> str:
     container = this_container()
-    return "kraft-ctl console" if container is None else f"{container.enter} kraft-ctl console"
+    return "chronik console" if container is None else f"{container.enter} chronik console"
 
 
 def _read_login(body: bytes) -> _Login:

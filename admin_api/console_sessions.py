@@ -64,7 +64,7 @@ class Sessions:
         if found is None or asyncio.get_running_loop().time() >= found.expires_s:
             reason = "this link was used already, has expired, or is for another node"
             audit.write("ConsoleLogin", audit.REFUSED, "", host, login="link", reason=reason)
-            raise Refused("unauthorized", reason, "run `kraft-ctl console` again")
+            raise Refused("unauthorized", reason, "run `chronik console` again")
         return self._add(Caller("", host, "link", operator=True), None, found.needs_open_cluster)
 
     def _add(self, caller: Caller, authorization: bytes | None, needs_open_cluster: bool = False) -> str:

@@ -1,6 +1,6 @@
 """The local token: a secret of one run of a server, in a file that only its user and root can read (docs/adr/0070-local-token.md).
 
-A refusal names the file. Any server could name it, so `kraft-ctl` never sends the token, only a proof that is valid on one TCP connection.
+A refusal names the file. Any server could name it, so the command `chronik` never sends the token, only a proof that is valid on one TCP connection.
 """
 
 from __future__ import annotations

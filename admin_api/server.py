@@ -194,7 +194,9 @@ async def _save(token: LocalToken) -> None:
     try:
         await asyncio.to_thread(token.save)
     except OSError as error:
-        log.warning("%s cannot be written: %s; until the next start, kraft-ctl may need --token on this machine, too", token.path, error.strerror)
+        log.warning(
+            "%s cannot be written: %s; until the next start, chronik commands may need --token on this machine, too", token.path, error.strerror
+        )
 
 
 async def _postpone(listeners: list[socket.socket], busy: Callable[[], bool]) -> None:

@@ -188,7 +188,7 @@ def start(
     elif take_over:
         from cli.exits import Exit, StartError
 
-        raise StartError(Exit.USAGE, "--take-over needs --restore-from; for a cluster with data, use kraft-ctl remote take-over")
+        raise StartError(Exit.USAGE, "--take-over needs --restore-from; for a cluster with data, use chronik remote take-over")
     from cli.start import run
 
     raise typer.Exit(run(settings))

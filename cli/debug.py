@@ -1,4 +1,4 @@
-"""`chronik-server debug wal-*`: prints the results of `wal.tools.inspect` as text or JSON, and sets the exit code. Read-only."""
+"""`chronik debug wal-*`: prints the results of `wal.tools.inspect` as text or JSON, and sets the exit code. Read-only."""
 
 from __future__ import annotations
 

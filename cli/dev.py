@@ -1,4 +1,4 @@
-"""`chronik-server dev`: runs a cluster as local processes, by default on loopback.
+"""`chronik dev`: runs a cluster as local processes, by default on loopback.
 
 Chooses ports, writes the configuration files, starts the processes and watches them. A node that crashes is reported and stays down, unless --restart
 is given. The nodes stop with this process, even if it is killed. One asyncio loop.
@@ -26,7 +26,7 @@ from chronik._command.hints import as_typed
 from cli.config import ConfigError, Settings
 from cli.config.keys import KEYS
 from cli.config.sources import take_environment
-from cli.exits import Exit, StartError, check_port, ctl_command, describe_exit, next_command, shown
+from cli.exits import Exit, StartError, check_port, describe_exit, next_command, shown
 from cli.hosts import Hosts
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH, outgoing_ports
 from cli.testing.ports import Reservation
@@ -246,7 +246,7 @@ def _is_low_memory_mode() -> bool:
 def hide_from_git(root: Path) -> None:
     """Keep the cluster's files out of the user's commits, unless the directory has other files too."""
     if all(re.fullmatch(r"node-\d+|bucket", path.name) for path in root.iterdir()):
-        (root / ".gitignore").write_text("# Written by chronik-server dev.\n*\n", encoding="utf-8")
+        (root / ".gitignore").write_text("# Written by chronik dev.\n*\n", encoding="utf-8")
 
 
 _FROM_FILE = (
@@ -438,7 +438,7 @@ class DevCluster:
         if container is not None and hosts.admin != HOST:
             ports = [*(plan.kafka_port for plan in self._plans), self._plans[0].admin_port]
             yield "Clients on the host need these ports: docker run " + " ".join(f"-p {HOST}:{port}:{port}" for port in ports)
-            yield as_typed(f"For a link that logs you in to the console, run: {container.enter} kraft-ctl console")
+            yield as_typed(f"For a link that logs you in to the console, run: {container.enter} chronik console")
             yield OPEN_IN_CONTAINER
         elif hosts.is_open:
             yield OPEN_PORTS.format(host=hosts.bound)
@@ -471,10 +471,10 @@ class DevCluster:
             f"  data and logs      {shown(self._options.data_dir.absolute())} (node-1/node.log)",
             "",
             *([f"  workers:  curl http://{HOST}:{first.api_port}/stats"] if first.workers > 1 else []),
-            f"  create:   {ctl_command('topic', 'create', 'greetings', '-b', first.kafka_address)}",
-            f"  produce:  echo hello | {ctl_command('produce', 'greetings', '-b', first.kafka_address)}",
-            f"  consume:  {ctl_command('consume', 'greetings', '--last', '1', '-b', first.kafka_address)}",
-            f"  look:     {ctl_command('status', '--admin', f'{HOST}:{first.admin_port}')}",
+            f"  create:   {next_command('topic', 'create', 'greetings', '-b', first.kafka_address)}",
+            f"  produce:  echo hello | {next_command('produce', 'greetings', '-b', first.kafka_address)}",
+            f"  consume:  {next_command('consume', 'greetings', '--last', '1', '-b', first.kafka_address)}",
+            f"  look:     {next_command('status', '--admin', f'{HOST}:{first.admin_port}')}",
         ]
         print("\n".join(lines), flush=True)
 

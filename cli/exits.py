@@ -13,12 +13,9 @@ from collections.abc import Iterator
 from enum import IntEnum
 from pathlib import Path
 
-import chronik
-from broker.version import command_name
 from chronik import _processes as processes
 from chronik._base.address import AddressError
 from chronik._base.errors import UNREADABLE, DamageError, DataDirectoryError, DiskFullError, FlushError, InvariantError
-from chronik._command.hints import is_called_chronik
 from chronik._kafka.errors import TlsError
 from wal import system
 
@@ -55,21 +52,13 @@ def shown(path: Path) -> str:
 
 
 def next_command(*arguments: str) -> str:
-    """A command line of this installation that the user can paste: `chronik-server` alone works only if its directory is on the PATH."""
-    script = Path(sys.argv[0]).absolute()
-    if script.name != system.program_name(command_name()):
-        script = Path(sys.executable).with_name(system.program_name("chronik-server"))
-    if not script.exists():
-        return system.command_line([*chronik.program(), *arguments])
-    return system.command_line([_callable_name(script), *arguments])
-
-
-def ctl_command(*arguments: str) -> str:
-    """The same for `kraft-ctl`."""
-    if is_called_chronik():
-        return next_command(*arguments)
-    script = Path(sys.executable).with_name(system.program_name("kraft-ctl"))
-    return system.command_line([_callable_name(script) if script.exists() else "kraft-ctl", *arguments])
+    """Return a command line of this installation that the user can paste. `chronik` alone works only if its directory is on the PATH."""
+    name = system.program_name("chronik")
+    for neighbor in (Path(sys.argv[0]).absolute(), Path(sys.executable)):
+        script = neighbor.with_name(name)
+        if script.is_file():
+            return system.command_line([_callable_name(script), *arguments])
+    return system.command_line([sys.executable, "-m", "chronik._command", *arguments])
 
 
 def _callable_name(script: Path) -> str:

@@ -1,4 +1,4 @@
-"""`chronik-server admin force-membership`: recovers a cluster that has lost a majority of its nodes (`broker.replicas.forced_recovery`)."""
+"""`chronik admin force-membership`: recovers a cluster that has lost a majority of its nodes (`broker.replicas.forced_recovery`)."""
 
 from __future__ import annotations
 

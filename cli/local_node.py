@@ -1,6 +1,6 @@
-"""The note in which the node of a container tells `kraft-ctl` how to reach it: addresses and authorities, never a secret.
+"""The note in which the node of a container tells `chronik` commands how to reach it: addresses and authorities, never a secret.
 
-`kraft-ctl` cannot read the node's configuration instead, because start scripts and flags complete it. Only the image has the note: a machine can have
+A command cannot read the node's configuration instead, because start scripts and flags complete it. Only the image has the note: a machine can have
 several nodes, and several users.
 """
 
@@ -29,7 +29,7 @@ USUAL_MECHANISM = "SCRAM-SHA-512"
 
 def write_note(config: NodeConfig) -> None:
     """Call it in the image only. Raises OSError."""
-    from broker.settings.live import required_mechanisms, static_settings  # kraft-ctl does not wait for this import
+    from broker.settings.live import required_mechanisms, static_settings  # a command does not wait for this import
 
     note = {"own_host": host_of(config.advertised_raft_address)}
     listener = min(config.open_listeners, key=lambda one: (one.shared_port or one.port) != USUAL_PORT)

@@ -1,4 +1,4 @@
-"""`chronik-server remove-lost-node`: removes a lost node from the groups of a stopped node (`broker.replicas.lost_node`)."""
+"""`chronik remove-lost-node`: removes a lost node from the groups of a stopped node (`broker.replicas.lost_node`)."""
 
 from __future__ import annotations
 

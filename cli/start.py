@@ -1,4 +1,4 @@
-"""`chronik-server start`: runs one node in this process and returns its exit code.
+"""`chronik start`: runs one node in this process and returns its exit code.
 
 Sets up logging, memory allocator, data directory, ports, event loop and signals, and reports readiness. The node itself is `broker.node.node`.
 """
@@ -123,9 +123,9 @@ def _log_surroundings(config: NodeConfig) -> None:
     try:
         write_note(config)
     except OSError as error:
-        log.info("kraft-ctl in this container may need --bootstrap-server and --tls-ca, because no temporary file can be written: %s", error)
+        log.info("chronik commands in this container may need --bootstrap-server and --tls-ca, because no temporary file can be written: %s", error)
     if config.admin.console != "off":
-        log.info("For a link that logs you in to the console, run: %s kraft-ctl console", container.enter)
+        log.info("For a link that logs you in to the console, run: %s chronik console", container.enter)
     if container.own is not None and not config.seeds and not config.open_listeners[0].advertised_host:
         text = "Clients on the host are sent to %s, and other containers to %s. To change that, set CHRONIK_ADVERTISED_HOST"
         log.info(text, container.host_for_the_host, container.own.ip)
@@ -295,7 +295,7 @@ def _listeners(config: NodeConfig) -> tuple[int, str, int, str, int]:
 
 
 def notify_ready() -> None:
-    """Report readiness to systemd (NOTIFY_SOCKET, Type=notify) and to `chronik-server dev`."""
+    """Report readiness to systemd (NOTIFY_SOCKET, Type=notify) and to `chronik dev`."""
     try:
         processes.report_ready()
     except OSError as error:

@@ -1,4 +1,4 @@
-"""`chronik-server start --workers N`: plans the workers of this machine, and runs them under the supervisor.
+"""`chronik start --workers N`: plans the workers of this machine, and runs them under the supervisor.
 
 Worker 0 has the node's own id, data directory, Raft and admin port, so one worker can become several and back. Every worker has its own port for
 clients; `kafka_port` is shared by all of them.

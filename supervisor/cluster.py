@@ -45,7 +45,7 @@ class Cluster:
         end = self._now() + self._wait_s
         while why := await obstacle():
             if self._now() >= end:
-                raise ChangeError("unhealthy", f"the cluster is not healthy: {why}; see `kraft-ctl doctor`")
+                raise ChangeError("unhealthy", f"the cluster is not healthy: {why}; see `chronik doctor`")
             await asyncio.sleep(POLL_S)
 
     async def wait_healthy(self) -> None:
@@ -100,7 +100,7 @@ class Cluster:
             if why or self._now() >= end:
                 await self._ask(f"/admin/tasks/{task['id']}/cancel", {})
                 why = why or f"it takes longer than workers.scale_timeout_ms ({task['message']})"
-                raise ChangeError("cancelled", f"task {task['id']} is given up: {why}; see `kraft-ctl task list`")
+                raise ChangeError("cancelled", f"task {task['id']} is given up: {why}; see `chronik task list`")
             await asyncio.sleep(POLL_S)
             answer = await self._ask(f"/admin/tasks/{task['id']}")
             task = answer.json() if answer.status == 200 else task

@@ -43,7 +43,7 @@ class MemoryGuard:
         self._growth = {worker.pid: self._growth.get(worker.pid) or Growth(config.memory_limit) for worker in used}
         for worker, size in used.items():
             if text := self._growth[worker.pid].add(now_s, size):
-                log.warning("%s may have a memory leak: %s; see `kraft-ctl memory-stats`", worker.name, text)
+                log.warning("%s may have a memory leak: %s; see `chronik memory-stats`", worker.name, text)
         uses = [(f"{worker.name} uses", size, config.memory_limit, "workers.memory_limit") for worker, size in used.items()]
         is_reserved = config.memory_reservation and self.total_bytes != config.memory_limit_total
         total_key = "what workers.memory_reservation leaves" if is_reserved else "workers.memory_limit_total"

@@ -206,7 +206,7 @@ class Worker:
         if answer.status or process.ended.is_set() or self.status == "stopping":
             self._misses = 0
         elif answer.error == CONNECTION and not self._starting:
-            self._begin_grace()  # it has closed its socket: `kraft-ctl rolling-restart` restarts it in the same process
+            self._begin_grace()  # it has closed its socket: `chronik rolling-restart` restarts it in the same process
         else:
             self._missed(process)
 

@@ -107,7 +107,7 @@ class Rounds:
     async def verify(self, after: str) -> Verified:
         """Check the next objects of the newest backup. The next backup replaces those that are unusable."""
         if self.last is None:
-            return Verified(errors=["this controller knows no backup yet; see kraft-ctl remote status"])
+            return Verified(errors=["this controller knows no backup yet; see chronik remote status"])
         found = await self._verifier.step(self.last, after)
         self.unusable |= found.unusable
         return found

@@ -1,4 +1,4 @@
-"""Keeps the last log lines of this process in memory, for `kraft-ctl collect-diagnostics`."""
+"""Keeps the last log lines of this process in memory, for `chronik collect-diagnostics`."""
 
 from __future__ import annotations
 

@@ -55,7 +55,7 @@ def not_finalized_text(level: int, feature: str) -> str:
     """`feature` begins the sentence, in the singular: "Tiered storage"."""
     return (
         f"{feature} needs the upgrade to {RELEASES[level]} to be finalized, because older versions do not know it. "
-        "Upgrade all nodes, then run: kraft-ctl upgrade finalize"
+        "Upgrade all nodes, then run: chronik upgrade finalize"
     )
 
 

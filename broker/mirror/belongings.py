@@ -102,7 +102,7 @@ class Belongings:
         found = await self._source.any_broker().ask(DescribeUserScramCredentialsRequest(users=None), DescribeUserScramCredentialsResponse, 0, 0)
         check_code(found.error_code, "their list")
         if missing := sorted(one.user for one in found.results if one.user not in self._context.image().users):
-            self._notes.append(f"passwords cannot be copied; create these users with kraft-ctl user import: {', '.join(missing)}")
+            self._notes.append(f"passwords cannot be copied; create these users with chronik user import: {', '.join(missing)}")
 
     async def _acls(self) -> None:
         acls = await self._source.acls()

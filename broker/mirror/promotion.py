@@ -117,7 +117,7 @@ class Promotion:
             if any(not name.startswith("_") for name in topics.keys() - {*wanted, *mirror.promoted}):
                 warnings.append(f"topics stay in the source, and {clash}; make the source's registry read-only")
         if not is_finalized(context.image(), RELEASE_0_3):
-            warnings.append("topics that are promoted before kraft-ctl upgrade finalize cannot be reverted")
+            warnings.append("topics that are promoted before chronik upgrade finalize cannot be reverted")
         warnings += await Belongings(context, mirror, self._source, request.dry_run).review()
         if not request.dry_run:
             await self._follow_source()
@@ -145,7 +145,7 @@ class Promotion:
     async def _follow_source(self) -> None:
         """Take the newest topics, partitions, settings and ACLs, and note where the partitions end."""
         context, mirror, source = self._context, self._mirror, self._source
-        refuse_if(["the mirror is paused"] if mirror.paused else [], f"run kraft-ctl mirror resume {mirror.name}")
+        refuse_if(["the mirror is paused"] if mirror.paused else [], f"run chronik mirror resume {mirror.name}")
         topics = {name: topic for name, topic in (await source.topics()).items() if selects(self._request.topics, name)}
         refused = await follow_topics(context, mirror, await make_plan(context, mirror, source, topics))
         refuse_if(refusals(refused), "the others can be promoted with --topics")

@@ -25,7 +25,7 @@ EARLIEST, LATEST = -2, -1
 NO_TOPIC_ID = bytes(16)
 TOPICS_PER_REQUEST = 50
 SHARE = "share"
-DETACHED = "the mirror was restored from a backup, and does not contact its source until: kraft-ctl mirror resume {}"
+DETACHED = "the mirror was restored from a backup, and does not contact its source until: chronik mirror resume {}"
 _CHECKS = (
     (MetadataRequest, 10, "has no topic ids, so a topic that is created again may go unnoticed"),
     (MetadataRequest, 7, "has no leader epochs, so a truncation is noticed only while the source is shorter than the copy"),
@@ -261,7 +261,7 @@ class Source:
         found = await self.any_broker().ask(request, describe_acls.DescribeAclsResponse, 1, 3)
         check_code(found.error_code, "its ACLs", found.error_message)
         if sum(len(resource.acls) for resource in found.resources) > AT_ONCE_MAX:
-            raise SourceError(f"the source has more than {AT_ONCE_MAX} ACLs; omit --acls (or alter --no-acls), and add them with kraft-ctl acl")
+            raise SourceError(f"the source has more than {AT_ONCE_MAX} ACLs; omit --acls (or alter --no-acls), and add them with chronik acl")
         return tuple(
             Acl(on.resource_type, on.resource_name, on.pattern_type, acl.principal, acl.host, acl.operation, acl.permission_type)
             for on in found.resources

@@ -66,7 +66,7 @@ def texts_of(found: Iterable[tuple[PartitionStatus, str]]) -> list[str]:
         if text:
             names.setdefault(text, []).append(f"{one.topic}-{one.partition}")
     texts = [f"{first} and {len(more)} more: {text}" if more else f"{first}: {text}" for text, (first, *more) in names.items()]
-    return texts if len(texts) <= TEXTS_MAX else [*texts[:TEXTS_MAX], f"and {len(texts) - TEXTS_MAX} more; see kraft-ctl mirror status --partitions"]
+    return texts if len(texts) <= TEXTS_MAX else [*texts[:TEXTS_MAX], f"and {len(texts) - TEXTS_MAX} more; see chronik mirror status --partitions"]
 
 
 def by_topic(partitions: Iterable[PartitionStatus]) -> dict[str, list[PartitionStatus]]:

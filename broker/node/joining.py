@@ -182,7 +182,7 @@ class Joining:
             if identity.state == "member":
                 raise DataDirectoryError(
                     f"the data directory belongs to a member of the cluster, but the log of {META_TOPIC} is missing; restore its files from a "
-                    f"backup, or remove it (kraft-ctl unregister {base.node_id}) and start it with an empty data directory"
+                    f"backup, or remove it (chronik unregister {base.node_id}) and start it with an empty data directory"
                 )
             creating = identity.state == "creating"
             voters = {replica_of(base.node_id, identity.generation)} if creating else {member.replica_id for member in found.voters}

@@ -85,7 +85,7 @@ async def check_not_older(base: NodeBase, recovered: Recovered) -> bool:
             raise DataDirectoryError(
                 f"this data directory is out of date: node {name} knows of {missing} of node {base.node_id}. It is an older copy, or its "
                 "disk has lost writes. It lacks votes and records that the node has acknowledged. Start the node with its newest directory; "
-                f"if that is lost, run kraft-ctl unregister {base.node_id} and start it with an empty one"
+                f"if that is lost, run chronik unregister {base.node_id} and start it with an empty one"
             )
     return any(answer.flushed_number for answer in answers)
 

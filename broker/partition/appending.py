@@ -308,9 +308,9 @@ class Appender:
         if self.config.replaced and not marker:
             return _REPLACED
         if (self.config.closed or self.copy_state.closings & 1) and not marker:
-            return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, "kraft-ctl mirror revert has closed the topic; write to the source"))
+            return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, "chronik mirror revert has closed the topic; write to the source"))
         if self.config.mirror and self.copy_state.phase != PROMOTED:
-            text = f"the topic is a read-only copy of another cluster; write there, or open it with: kraft-ctl mirror promote {self.config.mirror}"
+            text = f"the topic is a read-only copy of another cluster; write there, or open it with: chronik mirror promote {self.config.mirror}"
             return self._definite_error(KafkaError(ErrorCode.POLICY_VIOLATION, text))
         self._maybe_drop_refused()
         if (full or self._context.disk_full)():

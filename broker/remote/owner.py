@@ -42,7 +42,7 @@ def _decode(bucket: Bucket, name: str) -> Owner:
     try:
         return msgspec.json.decode(bucket.get(name), type=Owner)
     except msgspec.MsgspecError as error:
-        advice = f"make sure that only this cluster uses the prefix, delete {OWNERS}, and run kraft-ctl remote take-over"
+        advice = f"make sure that only this cluster uses the prefix, delete {OWNERS}, and run chronik remote take-over"
         raise BucketError(f"{bucket.url}/{name} is damaged; {advice}") from error
 
 

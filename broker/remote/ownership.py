@@ -24,12 +24,12 @@ def _not_owner(action: str) -> Trouble:
     return Trouble("remote_not_owner", f"{action} (docs/operations/backup.md)", after_ms=5_000, expires_ms=UNTIL_CLEARED)
 
 
-NOT_OWNER = _not_owner("give remote.url another prefix; or, if the other cluster is gone for good, run kraft-ctl remote take-over")
+NOT_OWNER = _not_owner("give remote.url another prefix; or, if the other cluster is gone for good, run chronik remote take-over")
 FOREIGN = _not_owner(
     "give remote.url another prefix; or, to replace that cluster by its backup, empty all data directories and run "
-    "chronik-server start --restore-from URL --take-over"
+    "chronik start --restore-from URL --take-over"
 )
-UNMOUNTED = _not_owner("mount the directory again; or, if its files are gone for good, run kraft-ctl remote take-over")
+UNMOUNTED = _not_owner("mount the directory again; or, if its files are gone for good, run chronik remote take-over")
 
 
 class NotOwner(BucketError):

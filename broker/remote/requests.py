@@ -18,7 +18,7 @@ from broker.remote.bucket import Bucket, BucketError, DamagedObject, MissingBuck
 from broker.remote.spans import Span, check_bytes
 from wal.troubles import Trouble
 
-FAILING = Trouble("remote_failing", "run chronik-server config check on each node; records stay on the disks meanwhile", expires_ms=120_000)
+FAILING = Trouble("remote_failing", "run chronik config check on each node; records stay on the disks meanwhile", expires_ms=120_000)
 TRANSFERS = "remote transfers"
 """The memory account of the bytes that are on their way."""
 DOWNLOADS_MAX = 32

@@ -55,7 +55,7 @@ class ConvertedTopics:
         changes = [(name, "-1", int(ConfigOp.SET)) for name in inherited]
         await self._controller.alter_configs(RESOURCE_TOPIC, topic.name, changes, TIMEOUT_MS, validate_only=False, replace=False)
         log.warning(
-            "topic %s comes from a release that deleted no records, so it now has %s. For the brokers' defaults: kraft-ctl config unset topic %s %s",
+            "topic %s comes from a release that deleted no records, so it now has %s. For the brokers' defaults: chronik config unset topic %s %s",
             topic.name,
             " and ".join(f"{name}=-1" for name in inherited),
             topic.name,

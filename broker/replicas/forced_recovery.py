@@ -1,4 +1,4 @@
-"""`chronik-server admin force-membership`: continue with one node after a majority was lost for good.
+"""`chronik admin force-membership`: continue with one node after a majority was lost for good.
 
 A stopped node becomes the only voter of all its groups, and its cluster gets a new id (`raft.core.cluster_id`): nodes with data from before are
 refused. Entries that may not be committed are kept, because the lost nodes may have acknowledged them. Records that only the lost nodes had are lost.

@@ -95,6 +95,6 @@ class LagTimes:
 
     def _note_late(self, node: int, group: RaftGroup, threshold_ms: int) -> None:
         if node not in self._late:
-            text = "Replication lag exceeds threshold (%g seconds): node %d lacks older entries of %s; see kraft-ctl replication-status"
+            text = "Replication lag exceeds threshold (%g seconds): node %d lacks older entries of %s; see chronik replication-status"
             log.warning(text, threshold_ms / 1000, node, group.name)
         self._late.setdefault(node, set()).add(group.group_id)

@@ -1,4 +1,4 @@
-"""`chronik-server remove-lost-node`: remove a lost node from the groups of a stopped node.
+"""`chronik remove-lost-node`: remove a lost node from the groups of a stopped node.
 
 A group of two voters needs both for every commit. When the disk of one is lost, the other has all acknowledged records, but cannot commit anything,
 not even a membership change. This appends a configuration to its log in which the survivor is the only voter. In `__meta` it also unregisters the

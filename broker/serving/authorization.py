@@ -30,7 +30,7 @@ DENIED: Mapping[int, ErrorCode] = {
     Resource.USER: ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED,
     Resource.TRANSACTIONAL_ID: ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
-NOT_ENFORCED = Trouble("acl_not_enforced", "replace these ACLs (kraft-ctl acl list), or upgrade the nodes named", expires_ms=UNTIL_CLEARED)
+NOT_ENFORCED = Trouble("acl_not_enforced", "replace these ACLs (chronik acl list), or upgrade the nodes named", expires_ms=UNTIL_CLEARED)
 
 
 class Authorizer:

@@ -34,7 +34,7 @@ def stored_value(definition: SettingDefinition, text: str) -> tuple[SettingValue
     """The same for a value in the metadata; None if it is ignored. No substitute locks clients out, because it takes a client to correct it."""
     with suppress(KafkaError):
         return (parse(definition, text), "") if definition.name in _LOCKING else configured_value(definition, text)
-    return None, f"{definition.name} is stored with a value that is not valid, and is ignored; correct it with kraft-ctl config set"
+    return None, f"{definition.name} is stored with a value that is not valid, and is ignored; correct it with chronik config set"
 
 
 def _substitute(name: str, value: SettingValue) -> tuple[SettingValue, str] | None:

@@ -120,7 +120,7 @@ def _with_logins(listener: ListenerConfig, own: Given, warn: Warn, file_users: F
                 elif own.get("sasl.jaas.config"):
                     warn(f"as in Kafka, a sasl.jaas.config without `plain.` before it gives listener {listener.name} no users")
                 if not users:
-                    accepted = "the users of `kraft-ctl user`" if users is None else "nobody"
+                    accepted = "the users of `chronik user`" if users is None else "nobody"
                     warn(f"listener {listener.name} has no users in sasl.jaas.config or a JAAS file; PLAIN accepts {accepted}")
         except ValueError as error:
             unusable[mechanism] = str(error)

@@ -20,7 +20,7 @@ ONE_ENTRY = Ceiling(MAX_MESSAGE_BYTES_LIMIT, "acts as 64 MiB: larger record batc
 NEVER_UNCLEAN = Ceiling(
     False,
     "has no effect: a leader that lacks acknowledged records is never elected. "
-    "If a majority is lost for good, continue with chronik-server admin force-membership",
+    "If a majority is lost for good, continue with chronik admin force-membership",
 )
 _FSYNCED = "Not needed: every acknowledged record is fsynced."
 _NO_LAG = "Not needed: a segment is uploaded as soon as it is sealed."

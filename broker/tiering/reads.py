@@ -20,7 +20,7 @@ from chronik._kafka.records.reader import DEFAULT_MAX_DECOMPRESSED_BYTES
 from raft.api import Clock
 from wal.troubles import Trouble, Troubles
 
-UNREADABLE = Trouble("remote_unreadable", "check the bucket and run kraft-ctl remote verify (docs/guides/tiered-storage.md)")
+UNREADABLE = Trouble("remote_unreadable", "check the bucket and run chronik remote verify (docs/guides/tiered-storage.md)")
 PATIENCE_MS = 500
 """A fetch waits this long for a block, because its other partitions wait with it. The download goes on."""
 RETRY_MS = 1_000

@@ -39,7 +39,7 @@ STUCK = Trouble("remote_stuck", "look at the other problems of this node; record
 BEHIND = Trouble("remote_behind", "check the speed and the request limits of the bucket; records stay on the disks meanwhile")
 NOT_COMPACTED = Trouble(
     "remote_not_compacted",
-    "set cleanup.policy=delete again; or set it to compact,delete until retention or kraft-ctl topic delete-records has removed the uploaded records",
+    "set cleanup.policy=delete again; or set it to compact,delete until retention or chronik topic delete-records has removed the uploaded records",
     expires_ms=30_000,
 )
 NOT_DELETED = Trouble(
@@ -127,7 +127,7 @@ class Tiering:
             return "remote.url is not set"
         if config.compacted:
             return "compacted topics are not tiered"
-        return "" if is_finalized(self.context.image(), RELEASE_0_3) else "uploads begin after kraft-ctl upgrade finalize"
+        return "" if is_finalized(self.context.image(), RELEASE_0_3) else "uploads begin after chronik upgrade finalize"
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second, if there is or was a bucket."""

@@ -54,7 +54,7 @@ def usable_id(text: str) -> str:
 
 
 def id_of_task(task_id: int | str) -> str:
-    """The id of a task that `kraft-ctl task list` shows."""
+    """The id of a task that `chronik task list` shows."""
     return f"task-{task_id}"
 
 

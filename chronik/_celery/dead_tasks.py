@@ -45,7 +45,7 @@ def give_up(consumer: Any, message: Message) -> None:
     if has_succeeded:
         message.ack()  # only the acknowledgement of the last attempt was lost
         return
-    log.error("%s. `kraft-ctl group resend` runs it again", error)
+    log.error("%s. `chronik group resend` runs it again", error)
     if message.begin is not None:
         message.begin()  # its body or an errback may be what kills the workers
     report(consumer, message, error)

@@ -37,7 +37,7 @@ class RegistryRules(NamedTuple):
 
 
 def for_topics(url: str | None, registry: str | None) -> dict[str, Any]:
-    """An application's writes must not follow the context that somebody has chosen for `kraft-ctl` on the same machine."""
+    """An application's writes must not follow the context that somebody has chosen with `chronik context use` on the same machine."""
     is_other_cluster = bool(url and os.environ.get(URL)) and not _is_same(url, os.environ[URL])
     found = _with_variables(url, registry, registry_gets_login=bool(registry) or not is_other_cluster)
     return found | {"takes_tokens": _are_tokens_for(found["servers"])}
@@ -110,7 +110,7 @@ def _warn_of_context(flags: Mapping[str, Any], found: Mapping[str, Any], warn: W
     url = os.environ.get(URL)
     is_from_current_context = "servers" in found and not any(flags.get(key) for key in ("servers", "context", "client_file"))
     if url and is_from_current_context and not _is_same(found["servers"], url):
-        warn(f"using the current context, although {URL} names another cluster; name the context, or leave it with `kraft-ctl context use`")
+        warn(f"using the current context, although {URL} names another cluster; name the context, or leave it with `chronik context use`")
 
 
 def _warn_of_local_cluster(reason: str, warn: Warn) -> None:

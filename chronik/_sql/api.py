@@ -36,7 +36,7 @@ Moment = str | int | datetime | timedelta
 
 
 class Connection(TypedDict, total=False):
-    """As the flags of `kraft-ctl`. What is not given comes from its variables CHRONIKCTL_*, its current context, and then CHRONIK_URL."""
+    """As the flags of `chronik sql`. What is not given comes from its variables CHRONIKCTL_*, its current context, and then CHRONIK_URL."""
 
     bootstrap_servers: str | Sequence[str] | None
     registry: str | None

@@ -1,4 +1,4 @@
-"""Turns the arguments of `chronik.sql` into a source. They mean what the flags of `kraft-ctl` mean, and have the same variables."""
+"""Turns the arguments of `chronik.sql` into a source. They mean what the flags of `chronik sql` mean, and have the same variables."""
 
 from __future__ import annotations
 

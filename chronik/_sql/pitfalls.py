@@ -63,7 +63,7 @@ class Pitfalls:
             for path in list(rewritten):
                 for number in _beyond_doubles(_values_at(batch[path[0]], path[1:]))[:1]:
                     rewritten.remove(path)
-                    advice = "use `kraft-ctl sql --format json`, or copy to Parquet"
+                    advice = "use `chronik sql --format json`, or copy to Parquet"
                     self._note(f"copy to JSON rounds {number} in {'.'.join(path)} of {self._table.name}, which has the type JSON; {advice}")
             if self._is_latest and keyless < 2:
                 keyless += batch["_key"].null_count

@@ -126,7 +126,7 @@ def _check_not_deleted(link: Link, topic: Topic, spans: Spans, found: dict[int, 
 
 
 def _newest(link: Link, topic: Topic, spans: Spans, count: int, since_ms: int | None) -> Spans:
-    """As in `kraft-ctl consume --last`: each partition keeps its order, and time decides between partitions."""
+    """As in `chronik consume --last`: each partition keeps its order, and time decides between partitions."""
     partitions = [_backwards(link, topic, partition, span, count, len(spans)) for partition, span in spans.items()]
     merged = heapq.merge(*partitions, reverse=True)
     wanted = (one for one in merged if since_ms is None or one[0] >= since_ms)

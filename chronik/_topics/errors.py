@@ -17,7 +17,7 @@ ADVICE: Advice = {
     Cause.CLOSED_BY_BROKER: "if it wants a login or TLS, write the URL as chroniks://user:password@host:port",
     Cause.MECHANISM: "choose one in the URL, as in ?login_method=SCRAM-SHA-256",
     Cause.DENIED: "see docs/guides/python.md#rights",
-    Cause.TOO_LARGE: "send a reference to large data, or raise that setting with `kraft-ctl config set topic`",
+    Cause.TOO_LARGE: "send a reference to large data, or raise that setting with `chronik config set topic`",
     Cause.BUFFER_FULL: "wait for some sends before you begin more, or use send_many",
 }
 _SETTINGS = ARGUMENTS | {

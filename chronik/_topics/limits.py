@@ -75,7 +75,7 @@ def declare_limits(group: GroupSetup, topic: str, limits: Limits) -> None:
         chosen = entry_for(topic, group.value(name))
         if value is not None and chosen is not None and chosen.value != value:
             text = "Group %s has %s=%s from an operator, which holds for topic %s in place of the handler's %s. To end that, run: %s"
-            log.warning(text, group.name, name, chosen, topic, value, f"kraft-ctl config unset group {group.name} {name}")
+            log.warning(text, group.name, name, chosen, topic, value, f"chronik config unset group {group.name} {name}")
 
 
 def mark_of(values: Mapping[str, str | None]) -> str:

@@ -40,7 +40,7 @@ class Schemas:
         try:
             found = self._client.ask("POST", ("subjects", subject, "versions"), {}, {"schemaType": "JSON", "schema": json.dumps(closed(schema))})
         except RegistryRefusedError as error:
-            advice = f"; only add fields with defaults, or see `kraft-ctl schema --help` for the rules of {subject}"
+            advice = f"; only add fields with defaults, or see `chronik schema --help` for the rules of {subject}"
             text = f"the registry refuses the schema of topic {topic}: {error}{advice if error.status == _INCOMPATIBLE else ''}"
             raise RegistryRefusedError(error.status, text) from None
         return prefix_of(int(found["id"]))

@@ -13,7 +13,7 @@ _BRACKETED = re.compile(r"\[(?P<host>[^\]]*)\](?::(?P<port>.*))?")
 _NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?")
 _HOST_CHARS_MAX = 255
 LOCAL_CLUSTER = "127.0.0.1:9092,127.0.0.1:9102,127.0.0.1:9112"
-"""The nodes of `chronik-server dev`; the first one alone is the default port of any broker."""
+"""The nodes of `chronik dev`; the first one alone is the default port of any broker."""
 LOCAL_ADMIN = "127.0.0.1:8080,127.0.0.1:8090,127.0.0.1:8100"
 LOCAL_REGISTRY = "127.0.0.1:8081,127.0.0.1:8091,127.0.0.1:8101"
 PORTS = {"servers": 9092, "admin": 8080, "registry": 8081}

@@ -1,1 +1,1 @@
-"""`chronik-server certificates`: makes the certificates of a cluster."""
+"""`chronik certificates`: makes the certificates of a cluster."""

@@ -52,10 +52,10 @@ def setting_warnings(given: Mapping[str, str], kafka_setup: bool) -> Iterator[st
         names = (f"{name} (use {_KEYS_INSTEAD[name]})" if name in _KEYS_INSTEAD else name for name in unused)
         yield f"these Kafka settings are accepted, but not implemented; they have no effect: {', '.join(names)}"
     if ignored := [name for name in ACL_SETTINGS if name in given]:
-        text = f"{', '.join(ignored)}: no effect in this configuration. Set kafka_setup = true, or use `kraft-ctl config set broker all`"
+        text = f"{', '.join(ignored)}: no effect in this configuration. Set kafka_setup = true, or use `chronik config set broker all`"
         yield f"{text} (docs/guides/acls.md)"
     if KEEP_DELETED in given:
-        text = f"{KEEP_DELETED}: no effect in this configuration. It belongs to the cluster: set it with `kraft-ctl config set broker all`"
+        text = f"{KEEP_DELETED}: no effect in this configuration. It belongs to the cluster: set it with `chronik config set broker all`"
         yield f"{text} (docs/reference/kraft-ctl.md)"
 
 

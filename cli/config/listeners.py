@@ -53,7 +53,7 @@ def read_listeners(settings: Settings, jaas: JaasFile) -> None:
         and settings.values["kafka_setup"]
         and (not jaas.used or any("SCRAM" in name for one in settings.listeners for name in one.mechanisms))
     ):
-        settings.warnings.append("KAFKA_CLIENT_USERS acts only on PLAIN without sasl.jaas.config; create users of SCRAM with `kraft-ctl user create`")
+        settings.warnings.append("KAFKA_CLIENT_USERS acts only on PLAIN without sasl.jaas.config; create users of SCRAM with `chronik user create`")
 
 
 def _names_listeners(given: Mapping[str, str]) -> bool:

@@ -1,4 +1,4 @@
-"""`kraft-ctl acl`: who may do what."""
+"""`chronik acl`: who may do what."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def add(
 ) -> Answer:
     """Allow or deny operations for a user.
 
-    For example: kraft-ctl acl add ann --consumer --topic orders --group billing
+    For example: chronik acl add ann --consumer --topic orders --group billing
     """
     from chronik._kafka.client.administration import acls
 
@@ -121,7 +121,7 @@ def remove(
     with session.kafka() as client:
         rows = acls.remove(client, filters)
     if not rows:
-        raise CommandError(Exit.NOT_FOUND, f"there are no such ACLs; `kraft-ctl acl list {principal}` shows those that exist")
+        raise CommandError(Exit.NOT_FOUND, f"there are no such ACLs; `chronik acl list {principal}` shows those that exist")
     return Answer(rows, ["removed:", *acl_table(rows)])
 
 

@@ -124,7 +124,7 @@ class Admin:
         """All members of the cluster, or the one with this id."""
         found = [one for one in self.get("/admin/cluster/members") if node_id in (None, one["node_id"])]
         if not found:
-            raise CommandError(Exit.NOT_FOUND, f"there is no node {node_id}; see `kraft-ctl nodes`")
+            raise CommandError(Exit.NOT_FOUND, f"there is no node {node_id}; see `chronik nodes`")
         return found
 
     def ask(self, path: str, body: Mapping[str, Any] | None = None) -> Reply:

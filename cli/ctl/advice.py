@@ -1,4 +1,4 @@
-"""The words of `kraft-ctl` for the errors of the Kafka client: its names for the settings, and its remedies."""
+"""The words of the commands for the errors of the Kafka client: its names for the settings, and its remedies."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ ADVICE: Advice = {
     Cause.NO_REGISTRY: "name one with --registry; a node needs schema_registry_port",
     Cause.CLOSED_BY_BROKER: "if it wants a login or TLS, see --user and --tls-ca",
     Cause.MECHANISM: "choose with --sasl-mechanism",
-    Cause.NO_TOPIC: "`kraft-ctl topic list` shows those that exist",
-    Cause.NO_GROUP: "`kraft-ctl group list` shows those that exist",
-    Cause.NO_LEADER: "see `kraft-ctl partitions --problems`",
+    Cause.NO_TOPIC: "`chronik topic list` shows those that exist",
+    Cause.NO_GROUP: "`chronik group list` shows those that exist",
+    Cause.NO_LEADER: "see `chronik partitions --problems`",
     Cause.TOO_LARGE: "raise that, or use --compression",
     Cause.TOO_FEW_NODES: "start more nodes, or choose fewer --replicas",
 }

@@ -1,4 +1,4 @@
-"""`kraft-ctl backup`: the backups that the cluster keeps in its bucket."""
+"""`chronik backup`: the backups that the cluster keeps in its bucket."""
 
 from __future__ import annotations
 

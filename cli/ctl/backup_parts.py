@@ -1,4 +1,4 @@
-"""`kraft-ctl backup restore` with --group, --acls or --subject. Each shows its changes first, and then restores from the backup that it has shown."""
+"""`chronik backup restore` with --group, --acls or --subject. Each shows its changes first, and then restores from the backup that it has shown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl backup restore`: brings a topic back from a backup, into the running cluster. `backup_parts` has groups, ACLs and schemas."""
+"""`chronik backup restore`: brings a topic back from a backup, into the running cluster. `backup_parts` has groups, ACLs and schemas."""
 
 from __future__ import annotations
 
@@ -116,9 +116,9 @@ def _restore_topic(asking: Asking, request: dict[str, Any], no_wait: bool) -> An
     task_id = started["task"]
     begun = f"task {task_id} restores {started['name']} from {source_of(started)}"
     if no_wait:
-        return Answer(started, [begun, *started["remarks"], as_typed(f"to follow it: kraft-ctl task wait {task_id}")])
+        return Answer(started, [begun, *started["remarks"], as_typed(f"to follow it: chronik task wait {task_id}")])
     if sys.stderr.isatty():
-        print(as_typed(f"{begun}; to stop it: kraft-ctl task cancel {task_id}"), file=sys.stderr)
+        print(as_typed(f"{begun}; to stop it: chronik task cancel {task_id}"), file=sys.stderr)
     ended = follow(session, task_id)
     repeats_preview = ended.data["message"] == previewed_remarks
     text = [describe({**ended.data, "message": ""})] if repeats_preview else ended.text

@@ -1,4 +1,4 @@
-"""`kraft-ctl bench`: how long a cluster takes to acknowledge records."""
+"""`chronik bench`: how long a cluster takes to acknowledge records."""
 
 from __future__ import annotations
 

@@ -154,7 +154,7 @@ def partitions(
     """
     rows = [one for one in session.admin().get("/admin/cluster/partitions") if topic in (None, one["topic"])]
     if topic is not None and not rows:
-        raise CommandError(Exit.NOT_FOUND, f"there is no topic {topic}; `kraft-ctl topic list` shows all")
+        raise CommandError(Exit.NOT_FOUND, f"there is no topic {topic}; `chronik topic list` shows all")
     rows = [_partition(one) for one in rows if not problems or one["leader"] == UNREACHABLE_LEADER or len(one["isr"]) < len(one["replicas"])]
     return Answer(rows, table(rows, PARTITIONS) if rows else ["no such partitions"])
 

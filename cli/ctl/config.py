@@ -1,4 +1,4 @@
-"""`kraft-ctl config`: show, set and unset the settings of topics, brokers, groups and client metrics."""
+"""`chronik config`: show, set and unset the settings of topics, brokers, groups and client metrics."""
 
 from __future__ import annotations
 

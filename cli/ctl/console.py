@@ -1,4 +1,4 @@
-"""`kraft-ctl console`: a link that logs an operator in to the console."""
+"""`chronik console`: a link that logs an operator in to the console."""
 
 from __future__ import annotations
 

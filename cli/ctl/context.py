@@ -1,4 +1,4 @@
-"""`kraft-ctl context`: names for clusters."""
+"""`chronik context`: names for clusters."""
 
 from __future__ import annotations
 

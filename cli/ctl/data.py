@@ -1,4 +1,4 @@
-"""`kraft-ctl produce` and `kraft-ctl consume`."""
+"""`chronik produce` and `chronik consume`."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ def consume(
         raise usage("choose one of --from-beginning, --from-offset, --from-time and --last")
     has_own_start = partition or from_offset is not None or from_time is not None or last is not None
     if group is not None and (has_own_start or not group):
-        raise usage("--group needs a name, and decides on partitions and offsets; to move the group, use kraft-ctl group reset")
+        raise usage("--group needs a name, and decides on partitions and offsets; to move the group, use chronik group reset")
     fields = show.lower().replace(",", " ").split()
     unknown = [name for name in fields if name not in FIELDS]
     if unknown:

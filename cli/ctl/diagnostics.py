@@ -1,4 +1,4 @@
-"""`kraft-ctl collect-diagnostics`: the state of all nodes in one archive."""
+"""`chronik collect-diagnostics`: the state of all nodes in one archive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl doctor`: checks what most often goes wrong, and says how to repair it."""
+"""`chronik doctor`: checks what most often goes wrong, and says how to repair it."""
 
 from __future__ import annotations
 
@@ -114,10 +114,10 @@ def _machine(info: Mapping[str, Any], is_here: bool) -> list[Finding]:
         return [check_data_directory(data), *check_other_disks(data), check_open_files(info["pid"]), check_clock(), _speed(info)]
     if info.get("container"):
         place = "in a container"
-        remedy = f"run {info['container']['exec']} kraft-ctl doctor"
+        remedy = f"run {info['container']['exec']} chronik doctor"
     else:
         place = "on another machine or as another user"
-        remedy = "run kraft-ctl doctor there, as its user or root"
+        remedy = "run chronik doctor there, as its user or root"
     return [Finding("machine", WARNING, f"node {info['node_id']} runs {place}: its clock, disk and limits were not checked", remedy)]
 
 

@@ -1,4 +1,4 @@
-"""Checks of `kraft-ctl doctor`: connects to every address that a broker gives to clients, and asks who answers there."""
+"""Checks of `chronik doctor`: connects to every address that a broker gives to clients, and asks who answers there."""
 
 from __future__ import annotations
 

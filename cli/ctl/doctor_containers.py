@@ -1,4 +1,4 @@
-"""The addresses that `kraft-ctl doctor` checks if the nodes run in containers.
+"""The addresses that `chronik doctor` checks if the nodes run in containers.
 
 Such nodes have listeners for different networks, and nobody reaches all of them: `localhost` is meant for the host, and a container's name for its
 neighbours. The doctor checks the listener that a client would use where the doctor runs.
@@ -54,7 +54,7 @@ def check_listener(
     """Whether the right brokers answer a client at `position`. `info`, `members`: from the admin API of the node at `admin_host`."""
     sight = seen_from(position, admin_host, info, members)
     if not sight.is_for_here:
-        yield Finding(doctor_addresses.CHECK, OK, "not checked: the addresses are for clients on the host, where kraft-ctl doctor checks them", "")
+        yield Finding(doctor_addresses.CHECK, OK, "not checked: the addresses are for clients on the host, where chronik doctor checks them", "")
         return
     if position is Position.ELSEWHERE and _is_on_loopback(sight.members):
         remedy = "set CHRONIK_ADVERTISED_HOST to the host's name for other machines, or add a listener for other containers"

@@ -1,4 +1,4 @@
-"""Checks of `journal/` and `wal/` on disks of their own, for `kraft-ctl doctor`."""
+"""Checks of `journal/` and `wal/` on disks of their own, for `chronik doctor`."""
 
 from __future__ import annotations
 

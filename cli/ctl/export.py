@@ -1,4 +1,4 @@
-"""`kraft-ctl export`: keeps a Delta table current with a topic."""
+"""`chronik export`: keeps a Delta table current with a topic."""
 
 from __future__ import annotations
 

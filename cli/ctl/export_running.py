@@ -1,4 +1,4 @@
-"""Runs `kraft-ctl export`: its rounds, its reports, and the group that shows its lag."""
+"""Runs `chronik export`: its rounds, its reports, and the group that shows its lag."""
 
 from __future__ import annotations
 
@@ -198,7 +198,7 @@ class _Runner:
             self._is_lag_failing = False
         except ClientError as error:
             if not self._is_lag_failing:
-                _warn(f"the export works, but `kraft-ctl lag` does not show it: {error}. It needs the right to read group {group}")
+                _warn(f"the export works, but `chronik lag` does not show it: {error}. It needs the right to read group {group}")
             self._is_lag_failing = True
 
     def answer(self) -> Answer:

@@ -1,4 +1,4 @@
-"""The commonest exceptions of a share group, for `kraft-ctl group describe`."""
+"""The commonest exceptions of a share group, for `chronik group describe`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl verify-data`: checks the files of a node."""
+"""`chronik verify-data`: checks the files of a node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Results of the checks of `kraft-ctl doctor`."""
+"""Results of the checks of `chronik doctor`."""
 
 from __future__ import annotations
 

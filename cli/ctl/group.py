@@ -1,4 +1,4 @@
-"""`kraft-ctl group`: list, describe, reset, resend, delete."""
+"""`chronik group`: list, describe, reset, resend, delete."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def list_groups(session: Session) -> Answer:
 def describe(session: Session, name: Name) -> Answer:
     """Show state, members, and the lag of each partition.
 
-    BEHIND is the age of the oldest unread record. For STATUS see `kraft-ctl lag --help`. Both need the admin API of a Chronik cluster.
+    BEHIND is the age of the oldest unread record. For STATUS see `chronik lag --help`. Both need the admin API of a Chronik cluster.
     """
     from chronik._kafka.client.administration import groups
 

@@ -1,4 +1,4 @@
-"""Reads a topic as a member of a consumer group, for `kraft-ctl consume --group`."""
+"""Reads a topic as a member of a consumer group, for `chronik consume --group`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl group delete --topic`: takes one topic out of a group, whose members may go on with its other topics."""
+"""`chronik group delete --topic`: takes one topic out of a group, whose members may go on with its other topics."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ def _release(client: Client, group: str, topic: str) -> list[str]:
         topics.change_settings(client, "topic", topic, {}, unset=[TOPIC_GROUP])
         notes.append(f"removed the topic's setting {TOPIC_GROUP}")
     if settings["retention.ms"] == UNREAD_RETENTION_MS:
-        notes.append(f"The topic still keeps all records for a first handler. To end that, run: kraft-ctl config unset topic {topic} retention.ms")
+        notes.append(f"The topic still keeps all records for a first handler. To end that, run: chronik config unset topic {topic} retention.ms")
     return notes
 
 
 def _not_in_group(group: str, topic: str) -> CommandError:
-    return CommandError(Exit.NOT_FOUND, f"group {group} has no topic {topic}; `kraft-ctl group describe` shows its topics")
+    return CommandError(Exit.NOT_FOUND, f"group {group} has no topic {topic}; `chronik group describe` shows its topics")

@@ -1,4 +1,4 @@
-"""The output of `kraft-ctl jobs`. A job has one line in a table, also in a pipe, whatever its key or exception contains."""
+"""The output of `chronik jobs`. A job has one line in a table, also in a pipe, whatever its key or exception contains."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def summary(found: JobSummary, paused_topics: list[str] | None) -> Answer:
         columns: dict[str, str] = {state: state.upper() for state in STATES if any(state in row for row in rows)}
         text += ["", *table(rows, columns | {"example": "EXCEPTION, WITH ONE OF ITS MESSAGES"})]
         arguments = shlex.join([found.group, "--exception", found.failures[0].exception]).translate(ONE_LINE)
-        text += ["", f"{as_typed('To list them: kraft-ctl jobs')} {arguments}"]
+        text += ["", f"{as_typed('To list them: chronik jobs')} {arguments}"]
     return unless_hidden(Answer(asdict(found) | {"paused_topics": paused_topics}, text), found.hidden)
 
 

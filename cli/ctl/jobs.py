@@ -1,4 +1,4 @@
-"""`kraft-ctl jobs`, and `group pause` and `resume`. They speak only the Kafka protocol, so CHRONIK_URL is all that they need."""
+"""`chronik jobs`, and `group pause` and `resume`. They speak only the Kafka protocol, so CHRONIK_URL is all that they need."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl lag`: which consumer groups are behind. Also adds to `group describe` what only Chronik knows."""
+"""`chronik lag`: which consumer groups are behind. Also adds to `group describe` what only Chronik knows."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ REASONS = {
 QUEUE_REASONS = {
     "never_read": "no member has ever read it; check its name, or start a worker for it",
     "no_members": "no member reads it; start a worker for it",
-    "no_leader": "a partition has no leader that responds; see kraft-ctl health",
+    "no_leader": "a partition has no leader that responds; see chronik health",
     "member_limit": "no member reads it, and the group has reached group.share.max.size",
     "session_limit": "its leader has refused members at its limit of sessions; see group.share.max.share.sessions",
     "group_limit": "a partition or its node has reached the limit for share groups; delete unused ones",
     "lock_limit": "members hold share.partition.max.record.locks jobs of a partition; add partitions, or prefetch fewer",
-    "key_limit": "too many jobs wait for their keys, so its leader reads no further; kraft-ctl group describe shows the key",
+    "key_limit": "too many jobs wait for their keys, so its leader reads no further; chronik group describe shows the key",
     "run_limit": "its leader has reached the limit of delayed and failed jobs; see docs/operations/queues.md#limits",
     "open_transaction": "an open transaction comes before them; commit or abort it",
-    "dead_letter_topic": "the dead-letter topic cannot be written; see kraft-ctl health",
+    "dead_letter_topic": "the dead-letter topic cannot be written; see chronik health",
     "disk_full": "the disk of its leader is full",
     "long_running": "members only renew its lock; if jobs hang, give them a timeout and restart their workers",
     "key_blocked": "an earlier job of their key fails or does not end; chronik jobs GROUP --waiting names it",
     "paused": "it is paused; chronik group resume ends that",
-    "no_coordinator": "the group's coordinator, which keeps its rate, does not respond; see kraft-ctl health",
+    "no_coordinator": "the group's coordinator, which keeps its rate, does not respond; see chronik health",
     "rate_limit": "they begin at the group's rate; share.rate.limit changes it",
     "key_concurrency": "as many jobs of their key run as the group allows; share.key.concurrency changes that",
     "key_order": "an earlier job of their key is not finished",
@@ -114,7 +114,7 @@ def waiting_lines(group: Mapping[str, Any]) -> list[str]:
 
 
 def _failure_lines(group: Mapping[str, Any]) -> list[str]:
-    jobs = f"{as_typed('kraft-ctl jobs')} {shlex.quote(group.get('group', ''))}"
+    jobs = f"{as_typed('chronik jobs')} {shlex.quote(group.get('group', ''))}"
     lines = [f"the jobs of {topic} only fail; see {jobs} --retrying" for topic in group.get("failing_topics", ())]
     if group.get("open_letters"):
         lines.append(f"{counted(group['open_letters'], 'open dead letter')} to resend or discard; see {jobs} --dead")

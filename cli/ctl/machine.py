@@ -1,4 +1,4 @@
-"""Checks of this machine and its connections, for `kraft-ctl doctor`."""
+"""Checks of this machine and its connections, for `chronik doctor`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl memory-stats`: what the memory of one node is used for, and what to do about it."""
+"""`chronik memory-stats`: what the memory of one node is used for, and what to do about it."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _LARGER_BUDGET = "raise queued.max.request.bytes, or workers.memory_limit for a 
 _BY_LARGEST_USER = {
     "clients": "look for clients that do not read their responses, or send many large requests",
     "fetches": "lower fetch.max.bytes of the consumers",
-    "log": "the disk may be too slow for the producers; see kraft-ctl disk-stats",
-    "followers": "a replica is catching up; see kraft-ctl replication-status",
+    "log": "the disk may be too slow for the producers; see chronik disk-stats",
+    "followers": "a replica is catching up; see chronik replication-status",
 }
 _BY_PART = {
-    "pending entries": "records arrive faster than they are replicated; see kraft-ctl latency-breakdown",
+    "pending entries": "records arrive faster than they are replicated; see chronik latency-breakdown",
     "state machine of groups": f"delete groups that are not used, or {_LARGER_BUDGET}",
     "state of share groups": f"finish or cancel waiting jobs, or {_LARGER_BUDGET}",
     "state machine of transactions": f"let producers reuse their transactional ids, or {_LARGER_BUDGET}",

@@ -1,4 +1,4 @@
-"""`kraft-ctl mirror`: the commands and their flags. `cli.ctl.mirroring` does the work."""
+"""`chronik mirror`: the commands and their flags. `cli.ctl.mirroring` does the work."""
 
 from __future__ import annotations
 

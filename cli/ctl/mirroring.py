@@ -1,4 +1,4 @@
-"""The work of `kraft-ctl mirror`: requests that are repeated until they are done, and their results as text."""
+"""The work of `chronik mirror`: requests that are repeated until they are done, and their results as text."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def created(found: Json) -> Answer:
         *table(rows, {"topic": "TOPIC", "partitions": "PARTITIONS", "replicas": "REPLICAS", "size": "SIZE"}),
         f"{', '.join(counts)}; size: {_size(found['size_bytes'])}, disk needed: {_size(found['disk_bytes'])}, free: {_size(found['free_bytes'])}",
         *_marked("note", found["notes"]),
-        as_typed(f"created mirror {name}; see kraft-ctl mirror status {name}") if found["created"] else "nothing was changed",
+        as_typed(f"created mirror {name}; see chronik mirror status {name}") if found["created"] else "nothing was changed",
     ]
     return Answer(found, lines)
 
@@ -164,7 +164,7 @@ def _until(done: str, attempt: Callable[[], Json], patience_s: float) -> Json:
                 total, lag, moved_s = max(total, found["lag"]), found["lag"], time.monotonic()
             elif time.monotonic() - moved_s > patience_s:
                 reasons = "; ".join([*(found["waiting"][:3] or [f"{counted(lag, 'offset')} missing"]), *warnings])
-                raise CommandError(Exit.FAILED, f"no progress for {patience_s:g} s: {cell(reasons)}. See kraft-ctl mirror status, and try again")
+                raise CommandError(Exit.FAILED, f"no progress for {patience_s:g} s: {cell(reasons)}. See chronik mirror status, and try again")
             show(total - lag, total)
 
 
@@ -175,7 +175,7 @@ def verify(admin: Admin, name: str, typed: str) -> Answer:
     names = {topic for topic in (*promoted, *(one["topic"] for one in found["topics"])) if selects(pattern, topic)}
     places = sorted((one["topic"], one["partition"]) for one in admin.get("/admin/cluster/partitions") if one["topic"] in names)
     if not places and absent in ([], [NOTHING_SELECTED]):
-        raise CommandError(Exit.NOT_FOUND, f"mirror {name} has no such topic; see kraft-ctl mirror status {name}")
+        raise CommandError(Exit.NOT_FOUND, f"mirror {name} has no such topic; see chronik mirror status {name}")
     rows = []
     with progress_bar("comparing", "partitions") as show:
         for topic, partition in places:

@@ -19,7 +19,7 @@ from cli.ctl.task import AtATimeFlag, ThrottleFlag, follow, limits
 MOVES = {"topic": "TOPIC", "partition": "PARTITION", "current": "REPLICAS", "replicas": "NEW REPLICAS", "size_bytes": "BYTES"}
 
 NodeArgument = Annotated[int, typer.Argument(help="Id of the node.", show_default=False)]
-NoWaitFlag = Annotated[bool, typer.Option("--no-wait", help="Return at once; `kraft-ctl task list` shows the progress.")]
+NoWaitFlag = Annotated[bool, typer.Option("--no-wait", help="Return at once; `chronik task list` shows the progress.")]
 YesFlag = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 DryRunFlag = Annotated[bool, typer.Option("--dry-run", help="Show the plan, and change nothing. With --format json it can be given to --execute.")]
 ExecuteFlag = Annotated[
@@ -131,7 +131,7 @@ def _named_moves(session: Session, moves: list[str]) -> list[dict[str, Any]]:
     for topic, number, nodes in wanted:
         places = [place for place in existing if place[0] == topic and number in (None, place[1])]
         if not places:
-            raise CommandError(Exit.NOT_FOUND, f"there is no partition {topic}{'' if number is None else f'-{number}'}; see `kraft-ctl partitions`")
+            raise CommandError(Exit.NOT_FOUND, f"there is no partition {topic}{'' if number is None else f'-{number}'}; see `chronik partitions`")
         for place in places:
             turn = place[1] % len(nodes) if number is None else 0
             rows.append({"topic": topic, "partition": place[1], "current": existing[place], "replicas": nodes[turn:] + nodes[:turn]})
@@ -143,7 +143,7 @@ def _parse_move(text: str) -> tuple[str, int | None, list[int]]:
     place, _, nodes = text.partition("=")
     topic, colon, number = place.partition(":")
     if not topic or not all(node.strip().isdecimal() for node in nodes.split(",")) or (colon and not number.strip().isdecimal()):
-        raise usage(f"'{text}' is not a move; write orders:0=1,2,4 or orders=1,2,4, or give a file to `kraft-ctl rebalance --execute`")
+        raise usage(f"'{text}' is not a move; write orders:0=1,2,4 or orders=1,2,4, or give a file to `chronik rebalance --execute`")
     return topic.strip(), int(number) if colon else None, [int(node) for node in nodes.split(",")]
 
 

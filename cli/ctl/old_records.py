@@ -1,4 +1,4 @@
-"""Deletes the oldest records of a topic, for `kraft-ctl topic delete-records`."""
+"""Deletes the oldest records of a topic, for `chronik topic delete-records`."""
 
 from __future__ import annotations
 

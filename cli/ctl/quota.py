@@ -1,4 +1,4 @@
-"""`kraft-ctl quota`: how much each client may use."""
+"""`chronik quota`: how much each client may use."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def set_quotas(
 
     Names: producer_byte_rate, consumer_byte_rate, request_percentage, controller_mutation_rate, connection_creation_rate.
 
-    For example: kraft-ctl quota set producer_byte_rate=10MiB --for-user ann
+    For example: chronik quota set producer_byte_rate=10MiB --for-user ann
     """
     from chronik._kafka.client.administration import quotas
 
@@ -72,7 +72,7 @@ def unset(
     with session.kafka() as client:
         found = {name: value for name, value in quotas.find(client).get(entity, {}).items() if name in wanted}
         if not found:
-            raise CommandError(Exit.NOT_FOUND, "there is no such quota; `kraft-ctl quota list` shows those that exist")
+            raise CommandError(Exit.NOT_FOUND, "there is no such quota; `chronik quota list` shows those that exist")
         quotas.change(client, entity, dict.fromkeys(found))
     return _answer({entity: found}, "removed:")
 

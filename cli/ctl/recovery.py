@@ -38,9 +38,9 @@ def force_new_cluster(
     leader = admin.ask("/admin/cluster/leader")
     if leader.status == 200:
         why = f"the cluster works: node {leader.data['node_id']} leads it in term {leader.data['term']}"
-        raise CommandError(Exit.FAILED, f"{why}. Replace lost nodes with `kraft-ctl unregister`")
+        raise CommandError(Exit.FAILED, f"{why}. Replace lost nodes with `chronik unregister`")
     number = member["node_id"]
-    recover = f"""chronik-server admin force-membership --node-id {number} --members '{{"voters":[{number}],"learners":[]}}'"""
+    recover = f"""chronik admin force-membership --node-id {number} --members '{{"voters":[{number}],"learners":[]}}'"""
     stop = advice_for(machine="systemctl stop chronik", container="# stop the node, and run these in a container with its volume and settings")
     start = advice_for(machine="systemctl start chronik", container="# start the node again")
     steps = [stop, f"{recover} --dry-run", recover, start]
@@ -88,7 +88,7 @@ def clear_pending_requests(session: Session) -> Answer:
     node, waiting = admin.get("/admin/node/info")["node_id"], int(admin.metrics()["chronik_requests_in_flight"][""])
     text = [f"{counted(waiting, 'request')} on node {node}. Each ends by itself, at the latest at its timeout."]
     if waiting:
-        text.append(as_typed(f"To answer waiting producers at once, move the leaderships away: kraft-ctl transfer-leadership --from {node}"))
+        text.append(as_typed(f"To answer waiting producers at once, move the leaderships away: chronik transfer-leadership --from {node}"))
     return Answer({"node_id": node, "requests": waiting}, text)
 
 

@@ -34,7 +34,7 @@ def warnings(topics: Sequence[str], brokers: Collection[int]) -> list[Finding]:
     subject = f"topic {names} does" if len(topics) == 1 else f"topics {names} do"
     text = f"{subject} not survive the loss of a node: a partition needs a majority of its replicas, so it needs them on three nodes"
     arguments = [] if more > 0 else ["--", *topics] if any(name.startswith("-") for name in topics) else topics
-    remedy = " ".join([f"run kraft-ctl reassign --replicas {SAFE_REPLICAS}", *arguments])
+    remedy = " ".join([f"run chronik reassign --replicas {SAFE_REPLICAS}", *arguments])
     return [Finding("replicas", WARNING, text, remedy if nodes >= SAFE_REPLICAS else f"add a third node, then {remedy}")]
 
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl remote`: the records of tiered topics and the backup in the bucket."""
+"""`chronik remote`: the records of tiered topics and the backup in the bucket."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ def _state(session: Session, topic: str) -> tuple[Any, list[str]]:
         found["partitions"] = [row for row in found["partitions"] if row["topic"] == topic]
         found["unknown"] = [name for name in found["unknown"] if name.rpartition("-")[0] == topic]
         if not found["partitions"] and not found["unknown"]:
-            raise CommandError(Exit.NOT_FOUND, f"topic {topic} does not exist or is not tiered; kraft-ctl remote status lists the tiered ones")
-    return found, [f"{name}: its leader has not answered; see kraft-ctl health" for name in found["unknown"]]
+            raise CommandError(Exit.NOT_FOUND, f"topic {topic} does not exist or is not tiered; chronik remote status lists the tiered ones")
+    return found, [f"{name}: its leader has not answered; see chronik health" for name in found["unknown"]]
 
 
 def _backup_state(backup: Any) -> tuple[str, bool]:
@@ -113,4 +113,4 @@ def take_over(session: Session, yes: YesFlag = False) -> Answer:
     url = session.admin().get(PATH)["url"] or "remote.url"
     session.confirm(f"Take over {url}? What another copy of this cluster has written there will be deleted when its backups expire.", yes)
     found = session.admin().post(f"{PATH}/take-over", {})
-    return Answer(found, [as_typed(f"This cluster owns {found['url']}. Check its tiered records with: kraft-ctl remote verify")])
+    return Answer(found, [as_typed(f"This cluster owns {found['url']}. Check its tiered records with: chronik remote verify")])

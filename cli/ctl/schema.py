@@ -1,4 +1,4 @@
-"""`kraft-ctl schema`: subjects and their versions in a schema registry."""
+"""`chronik schema`: subjects and their versions in a schema registry."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def list_schemas(
         found = [registry.ask("GET", "subjects", subject, "versions", number, deleted=deleted) for number in numbers]
     rows = [{name: one.get(name) for name in COLUMNS} | {"type": one.get("schemaType", "AVRO"), "deleted": bool(one.get("deleted"))} for one in found]
     columns = COLUMNS | {"deleted": "DELETED"} if deleted else COLUMNS
-    return Answer(rows, table(rows, columns) if rows else [as_typed("no schemas; `kraft-ctl schema register SUBJECT FILE` adds one")])
+    return Answer(rows, table(rows, columns) if rows else [as_typed("no schemas; `chronik schema register SUBJECT FILE` adds one")])
 
 
 @command(app, "get", REGISTRY)

@@ -1,4 +1,4 @@
-"""`kraft-ctl sql`: queries over topics."""
+"""`chronik sql`: queries over topics."""
 
 from __future__ import annotations
 

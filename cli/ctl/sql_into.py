@@ -1,4 +1,4 @@
-"""`kraft-ctl sql --into`: writes the rows of a query to a topic."""
+"""`chronik sql --into`: writes the rows of a query to a topic."""
 
 from __future__ import annotations
 

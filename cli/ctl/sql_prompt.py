@@ -1,4 +1,4 @@
-"""The prompt of `kraft-ctl sql`, with history and the completion of topics where Python has readline."""
+"""The prompt of `chronik sql`, with history and the completion of topics where Python has readline."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the statements of `kraft-ctl sql` on a second thread, so that the first can show progress and take Ctrl-C."""
+"""Runs the statements of `chronik sql` on a second thread, so that the first can show progress and take Ctrl-C."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl task`: long work of the nodes."""
+"""`chronik task`: long work of the nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl token`: delegation tokens. They are named by their id, because other users of the machine can see a command line."""
+"""`chronik token`: delegation tokens. They are named by their id, because other users of the machine can see a command line."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def _hmac_of(client: Client, token_id: str) -> bytes:
     for one in tokens.find(client):
         if one.token_id == token_id:
             return one.hmac
-    raise CommandError(Exit.NOT_FOUND, "there is no such token, or it has expired; `kraft-ctl token list` shows yours")
+    raise CommandError(Exit.NOT_FOUND, "there is no such token, or it has expired; `chronik token list` shows yours")
 
 
 def _period_ms(text: str | None, flag: str) -> int:

@@ -1,4 +1,4 @@
-"""`kraft-ctl top`: what the cluster does now, live in the terminal."""
+"""`chronik top`: what the cluster does now, live in the terminal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kraft-ctl topic`: list, describe, create, alter, delete, and the deletion of old records."""
+"""`chronik topic`: list, describe, create, alter, delete, and the deletion of old records."""
 
 from __future__ import annotations
 
@@ -189,5 +189,5 @@ def undelete(
     lines = [f"restored topic {name}: {counted(row['partitions'], 'partition')}"]
     if away := row.get("without_leader"):
         text = f"partitions {', '.join(map(str, away))} have no leader yet, because most of their replicas are away or lost"
-        lines.append(as_typed(f"{text}; `kraft-ctl health` names the nodes to start"))
+        lines.append(as_typed(f"{text}; `chronik health` names the nodes to start"))
     return Answer(row, lines)

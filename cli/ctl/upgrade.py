@@ -1,4 +1,4 @@
-"""`kraft-ctl upgrade`: the state of an upgrade, and its last step."""
+"""`chronik upgrade`: the state of an upgrade, and its last step."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def summary(found: Mapping[str, Any]) -> list[str]:
     if found["finalized"]:
         return [f"The cluster is finalized: all features work, and its nodes need {needed}."]
     obstacles = ", ".join(found["obstacles"])
-    step = f"Finalize needs {needed} on all nodes: {obstacles}" if obstacles else as_typed("To finish it: kraft-ctl upgrade finalize")
+    step = f"Finalize needs {needed} on all nodes: {obstacles}" if obstacles else as_typed("To finish it: chronik upgrade finalize")
     return [f"The upgrade is not finalized: some features wait, and nodes can go back to {found['can_go_back_to']}.", f"  {step}"]
 
 

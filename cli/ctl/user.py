@@ -1,4 +1,4 @@
-"""`kraft-ctl user`: who may log in to the cluster.
+"""`chronik user`: who may log in to the cluster.
 
 Uses the admin API, so the first user can be made, and a lost password replaced, on the machine of any node without a login.
 """
@@ -26,7 +26,7 @@ def list_users(session: Session) -> Answer:
     """List all users."""
     rows = session.admin().get("/admin/users")
     shown = [{**row, "mechanisms": ", ".join([*row["mechanisms"], "PLAIN"])} for row in rows]
-    return Answer(rows, table(shown, USERS) if rows else [as_typed("no users; `kraft-ctl user create NAME` makes one")])
+    return Answer(rows, table(shown, USERS) if rows else [as_typed("no users; `chronik user create NAME` makes one")])
 
 
 @command(app, "create", ADMIN_CHANGE)

@@ -30,7 +30,7 @@ def run(name: str, arguments: list[str]) -> None:
     if (given.action == "alter") != bool(new or unset):
         raise ValueError("--alter goes together with --add-config or --delete-config")
     if kind == "user" and (unset or not new or new.keys() - {SHA_256, SHA_512}):
-        raise ValueError("for users, this stand-in only sets passwords of SCRAM; use `kraft-ctl user` or `kraft-ctl quota`")
+        raise ValueError("for users, this stand-in only sets passwords of SCRAM; use `chronik user` or `chronik quota`")
     with connect(given) as client:
         if given.action == "describe":
             print(f"{'All' if given.all else 'Dynamic'} configs for {kind} {entity} are:")

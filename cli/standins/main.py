@@ -33,7 +33,7 @@ def main(arguments: Sequence[str]) -> int:
     name = PurePath(arguments[0]).name.removesuffix(".sh")
     try:
         if name not in COMMANDS:
-            raise ValueError("this image has no stand-in for it; use kraft-ctl, or run Kafka's own tool from its image")
+            raise ValueError("this image has no stand-in for it; use the command chronik, or run Kafka's own tool from its image")
         module, function = COMMANDS[name].split(".")
         getattr(import_module(f"cli.standins.{module}"), function)(name, list(arguments[1:]))
         sys.stdout.flush()

@@ -66,7 +66,7 @@ class Options(argparse.ArgumentParser):
         return found
 
     def error(self, message: str) -> NoReturn:
-        raise ValueError(f"{message}; see --help, or use kraft-ctl or Kafka's own tool")
+        raise ValueError(f"{message}; see --help, or use the command chronik or Kafka's own tool")
 
 
 def warn(text: str) -> None:
@@ -86,7 +86,7 @@ def connect(given: argparse.Namespace, wait_s: float = WAIT_S) -> Client:
     if not given.bootstrap_server.strip():
         raise ValueError("--bootstrap-server is missing; give HOST:PORT of a node")
     if is_url(given.bootstrap_server):
-        raise ValueError("Kafka's commands take no URL; give HOST:PORT and a properties file, or use kraft-ctl")
+        raise ValueError("Kafka's commands take no URL; give HOST:PORT and a properties file, or use the command chronik")
     texts = (re.sub(r"\A\w+://", "", text.strip()) for text in given.bootstrap_server.split(","))
     servers = parse_servers(",".join(f"localhost{text}" if text.startswith(":") else text for text in texts))
     client = Client(servers, min(RESPONSE_S, max(wait_s, 1)), access=_access(given.properties) if given.properties else Access())
@@ -101,7 +101,7 @@ def _access(path: Path) -> Access:
     try:
         access, unused = read_access(path)
         if access.token_url:
-            raise ValueError("this stand-in does not support OAUTHBEARER; use kraft-ctl")
+            raise ValueError("this stand-in does not support OAUTHBEARER; use the command chronik")
         tls = client_context(access) if access.tls else None
     except (ValueError, OSError) as error:
         raise ValueError(f"{path}: {error}") from None

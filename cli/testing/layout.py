@@ -49,7 +49,7 @@ BETWEEN_NODES = ("inter.broker.listener.name", "security.inter.broker.protocol")
 MUTUAL = "mutual"
 PORTS_EACH = 5
 _LISTENER = re.compile(r"(?P<name>[\w-]+)://(?P<host>.*):(?P<port>[0-9]+)")
-_PLAIN_USES_USERS = "PLAIN accepts the users of `kraft-ctl user`"
+_PLAIN_USES_USERS = "PLAIN accepts the users of `chronik user`"
 """The end of a warning about something that `users=` intends."""
 
 

@@ -48,28 +48,28 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Clients cannot use some partitions; `kraft-ctl partitions --problems` lists them"
+          summary: "Clients cannot use some partitions; `chronik partitions --problems` lists them"
           runbook: docs/operations/no-leader.md
       - alert: ChronikBucketFailing
         expr: max(chronik_problems{code=~"remote_failing|remote_unreadable|remote_stuck|remote_behind|remote_not_deleted"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Tiered records cannot be uploaded, read or deleted; `kraft-ctl health` says why"
+          summary: "Tiered records cannot be uploaded, read or deleted; `chronik health` says why"
           runbook: docs/guides/tiered-storage.md
       - alert: ChronikBackupNotCollected
         expr: max(chronik_problems{code="backup_not_collected"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Old backups are not deleted from the bucket; `kraft-ctl health` says why"
+          summary: "Old backups are not deleted from the bucket; `chronik health` says why"
           runbook: docs/operations/backup.md
       - alert: ChronikBucketFillsDisk
         expr: chronik_problems{code="remote_disk_filling"} > 0 and on (instance) predict_linear(chronik_disk_free_bytes[15m], 4 * 3600) < 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Without uploads, the disk of {{ $labels.instance }} is full within four hours; `kraft-ctl health` says when"
+          summary: "Without uploads, the disk of {{ $labels.instance }} is full within four hours; `chronik health` says when"
           runbook: docs/guides/tiered-storage.md
       - alert: ChronikBucketNotOwned
         expr: max(chronik_problems{code="remote_not_owner"}) > 0
@@ -83,7 +83,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The continuous backup is behind; `kraft-ctl health` says why"
+          summary: "The continuous backup is behind; `chronik health` says why"
           runbook: docs/operations/backup.md
       - alert: ChronikFrequentElections
         expr: max(changes(chronik_raft_term[15m])) > 3
@@ -96,14 +96,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot serve clients; `kraft-ctl health` says why"
+          summary: "{{ $labels.instance }} cannot serve clients; `chronik health` says why"
           runbook: docs/operations/README.md
       - alert: ChronikDegraded
         expr: max(chronik_health_status) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster needs attention; `kraft-ctl health` says why"
+          summary: "The cluster needs attention; `chronik health` says why"
           runbook: docs/operations/README.md
 
   - name: chronik-replication
@@ -151,7 +151,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The jobs of group {{ $labels.group }} keep failing; kraft-ctl group describe says why"
+          summary: "The jobs of group {{ $labels.group }} keep failing; chronik group describe says why"
           runbook: docs/operations/queues.md
       - alert: ChronikGroupStillPaused
         expr: max by (group) (chronik_consumer_status) == -2
@@ -181,7 +181,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Topic {{ $labels.topic }} keeps {{ $value | humanize1024 }}B beyond its retention; `kraft-ctl topic describe` says for whom"
+          summary: "Topic {{ $labels.topic }} keeps {{ $value | humanize1024 }}B beyond its retention; `chronik topic describe` says for whom"
           runbook: docs/operations/queues.md
       - alert: ChronikSlowDisk
         expr: instance:chronik_wal_fsync_latency_seconds:p99_5m > 0.1
@@ -216,7 +216,7 @@ groups:
         expr: increase(chronik_memory_short_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} used more than three quarters of its memory budget; `kraft-ctl memory-stats` says for what"
+          summary: "{{ $labels.instance }} used more than three quarters of its memory budget; `chronik memory-stats` says for what"
           runbook: docs/operations/install.md
       - alert: ChronikUnexpectedErrors
         expr: increase(chronik_callback_errors_total[15m]) > 0

@@ -88,7 +88,7 @@ Reading = Annotated[Visit, Depends(_reading)]
 
 async def _changing(visit: Reading) -> Visit:
     if visit.terms.read_only:
-        raise Refused("forbidden", "the console of this node is read-only", "use kraft-ctl, or change admin.console")
+        raise Refused("forbidden", "the console of this node is read-only", "use the command chronik, or change admin.console")
     return visit
 
 

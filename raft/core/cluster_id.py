@@ -1,4 +1,4 @@
-"""Cluster ids: 16 random bytes. Each forced recovery (`chronik-server admin force-membership`) adds one to the last four.
+"""Cluster ids: 16 random bytes. Each forced recovery (`chronik admin force-membership`) adds one to the last four.
 
 So the nodes that a recovery left behind have another cluster id than the recovered cluster, and no session between them is possible.
 """

@@ -126,7 +126,7 @@ def offsets_of(bootstrap, group):
 
 
 def mirror(target, *arguments):
-    """Run `kraft-ctl mirror`; returns its JSON, or its error."""
+    """Run `chronik mirror`; returns its JSON, or its error."""
     admin = ",".join(f"127.0.0.1:{node.admin}" for node in target.nodes.values())
     command = [sys.executable, "-P", ROOT / "chronik" / "ctl.py", "mirror", *arguments, "--admin", admin, "--format", "json"]
     done = subprocess.run(command, capture_output=True, text=True, check=False, env={**os.environ, "PYTHONPATH": str(ROOT)})

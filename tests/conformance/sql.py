@@ -87,7 +87,7 @@ def check_orders(servers, rows, now_ms):
     check("last", query(last=30), [row for row in rows if row[2] == now_ms])
     command = [sys.executable, "-P", str(Path(chronik.__file__).with_name("ctl.py")), "sql", "-b", servers, "--format", "csv"]
     printed = subprocess.run([*command, f"select sum(n) s from {ORDERS}"], stdout=subprocess.PIPE, text=True, check=True).stdout
-    check("kraft-ctl sql", printed, f"s\n{sum(row[4] for row in rows)}\n")
+    check("chronik sql", printed, f"s\n{sum(row[4] for row in rows)}\n")
 
 
 def check_compaction(servers):

@@ -105,7 +105,7 @@ def start(*flags, command=()):
 
 def follow(advice):
     """Run the `docker exec` command that ends `advice`."""
-    container, command = re.search(r"docker exec -it (\w+) (kraft-ctl .*)", advice).groups()
+    container, command = re.search(r"docker exec -it (\w+) (chronik .*)", advice).groups()
     return inside(container)(*command.split())
 
 

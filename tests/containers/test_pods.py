@@ -186,7 +186,7 @@ def test_pods_are_killed_and_deleted_and_a_volume_is_lost(shop):
 
         shop.kubectl("delete", "pvc", "data-chronik-0", "--wait=false")
         shop.kubectl("delete", "pod", "chronik-0")
-        wait_for("the refusal", lambda: "kraft-ctl unregister 0" in shop.log(0))
+        wait_for("the refusal", lambda: "chronik unregister 0" in shop.log(0))
         shop.ctl("unregister", 0, "--yes", pod=1)
         shop.settle(3)
         assert all(0 in one["isr"] for one in shop.ask("partitions", "--topic", "counted"))

@@ -1,4 +1,4 @@
-"""Runs `chronik-server` and `kraft-ctl` as forks of a process that has imported them, because the imports take most of their start.
+"""Runs `chronik` and its older programs as forks of a process that has imported them, because the imports take most of their start.
 
 A fork is an ordinary process with its own files, ports and fsyncs. It runs the same `main` as the command.
 """
@@ -46,7 +46,7 @@ def environment() -> dict[str, str]:
 
 
 def command(name: str) -> list[str]:
-    """A command line that runs `kraft-ctl` or `chronik-server` in a fork, for `subprocess` and shells. Append the arguments.
+    """A command line that runs `chronik`, `kraft-ctl` or `chronik-server` in a fork, for `subprocess` and shells. Append the arguments.
 
     Its process only stands in for the fork, which ends with it. To send signals, use `process.Fork` or `chronik.program()`.
     """

@@ -18,7 +18,11 @@ from importlib import import_module
 import chronik
 from tests.forks.process import NUMBER_BYTES, number
 
-PROGRAMS = {"chronik-server": ("__main__.py", "cli.main"), "kraft-ctl": ("ctl.py", "cli.ctl.app")}
+PROGRAMS = {
+    "chronik": ("_command/__main__.py", "chronik._command.__main__"),
+    "chronik-server": ("__main__.py", "cli.main"),
+    "kraft-ctl": ("ctl.py", "cli.ctl.app"),
+}
 """For each program, its script in `chronik`, and the module whose `main` that script calls."""
 PRELOADED = (
     "cli.main",

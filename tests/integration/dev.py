@@ -1,4 +1,4 @@
-"""Runs `chronik-server dev`."""
+"""Runs `chronik dev`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.processes import ROOT
 
 
 class Dev:
-    """Runs `chronik-server dev` like a user."""
+    """Runs `chronik dev` like a user."""
 
     def __init__(self, directory: Path, *arguments: str, nodes: int = 3, more_ports: Iterable[int] = ()) -> None:
         self.base = free_base([*(10 * node + offset for node in range(nodes) for offset in (0, 1, 5)), *more_ports])

@@ -1,4 +1,4 @@
-"""A queue with jobs in every state, for the tests of `kraft-ctl jobs`, its routes and its pages."""
+"""A queue with jobs in every state, for the tests of `chronik jobs`, its routes and its pages."""
 
 import json
 import time

@@ -3,7 +3,7 @@
 Every line that begins with `$ ` in a `console` block is run by bash. What follows it must be its output, apart from numbers and widths of columns.
 `--rewrite-golden` writes the outputs into the page.
 
-The page shows either a local cluster (`chronik-server dev`), or an installed one with the addresses `node1:9092`, `node1:9093` and `node1:8080`.
+The page shows either a local cluster (`chronik dev`), or an installed one with the addresses `node1:9092`, `node1:9093` and `node1:8080`.
 
 - The line `# on node 2` chooses the machine of the commands after it.
 - `systemctl` starts and stops the process of that node, and `journalctl` prints its log.
@@ -83,7 +83,7 @@ class Runner:
         self._wrong: list[str] = []
         self._programs = folder / "bin"
         self._programs.mkdir()
-        for name in ("kraft-ctl", "chronik-server"):
+        for name in ("chronik", "kraft-ctl", "chronik-server"):
             self._program(name, f'exec {shlex.join(forks.command(name))} "$@"')
         self._program("journalctl", 'exec grep -v CHRONIK_TEST_FAULTS "$NODE_LOG"')
 

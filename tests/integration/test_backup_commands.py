@@ -1,4 +1,4 @@
-"""`kraft-ctl backup list` and `backup now` on real nodes, and what they say when the bucket fails or is emptied."""
+"""`chronik backup list` and `backup now` on real nodes, and what they say when the bucket fails or is emptied."""
 
 import json
 import time

@@ -178,7 +178,7 @@ def test_nothing_counts_as_uploaded_while_the_mount_is_lost(tmp_path):
         wait_until("the last upload", lambda: not json.loads(cluster.nodes[1].get("/admin/remote")[1])["partitions"][0]["pending_bytes"])
         max((bucket / "owners").iterdir()).write_text("garbage")
         produce(producer_of(cluster), "clicks", VALUES[700:])
-        assert "delete owners/, and run kraft-ctl remote take-over" in wait_problem(cluster, "remote_failing")["remote_failing"]
+        assert "delete owners/, and run chronik remote take-over" in wait_problem(cluster, "remote_failing")["remote_failing"]
         shutil.rmtree(bucket / "owners")
         ctl(cluster, "remote take-over --yes")
         wait_tier(cluster, "local_start_offset", 1000)

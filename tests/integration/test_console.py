@@ -577,7 +577,7 @@ def test_the_login_appears_if_only_some_requests_need_it(console):
 def test_a_link_logs_in_a_browser_on_another_machine_once(console, cluster):
     console.page.set_extra_http_headers({"x-forwarded-for": "192.0.2.1"})
     console.open("topics")
-    console.sees("kraft-ctl console")
+    console.sees("chronik console")
     expect(console.page.get_by_label("Password")).to_have_count(0)
     console.photograph("login-by-link")
     link = ctl(cluster, "console", admin=console.url).split()[0]

@@ -1,4 +1,4 @@
-"""`kraft-ctl export` as real processes, into a directory and into MinIO; and the guide's recipe for Iceberg."""
+"""`chronik export` as real processes, into a directory and into MinIO; and the guide's recipe for Iceberg."""
 
 import json
 import os

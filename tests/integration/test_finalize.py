@@ -52,7 +52,7 @@ def test_every_node_can_go_back_until_an_administrator_finalizes(tmp_path):
             make_topic(cluster, "large", settings={"max.message.bytes": str(32 << 20)})
             wait_until("a client to raise the level as far as it can", lambda: get(first, "/admin/upgrade")["feature_level"] == 7)
             assert [node.post("/admin/snapshot")[0] for node in nodes] == [200] * 3
-            assert "kraft-ctl upgrade finalize" in administer(cluster, "status").stdout
+            assert "chronik upgrade finalize" in administer(cluster, "status").stdout
             assert "--yes" in administer(cluster, "upgrade", "finalize").stderr
             assert first.post("/admin/upgrade/finalize", dry_run=True)[0] == 422
 

@@ -47,8 +47,8 @@ def test_groups_transactions_and_mended_topics_survive(tmp_path):
         assert "topic pair does not survive" in succeed(f"topic create pair --replicas 2 {kafka}").stderr
         assert succeed(f"topic create safe --replicas 3 {kafka}").stderr == ""
         remedy = "reassign --replicas 3 orders pair"
-        assert f"kraft-ctl {remedy}\n" in succeed(f"status --wait healthy {admin}").stdout
-        assert f"kraft-ctl {remedy}\n" in CliRunner().invoke(app, f"doctor {admin}").stdout
+        assert f"chronik {remedy}\n" in succeed(f"status --wait healthy {admin}").stdout
+        assert f"chronik {remedy}\n" in CliRunner().invoke(app, f"doctor {admin}").stdout
         succeed(f"{remedy} {admin}")
         assert json.loads(succeed(f"status --wait healthy --format json {admin}").stdout)["topics_at_risk"] == []
 

@@ -1,4 +1,4 @@
-"""A server that runs interpreted says how to change that, in its log and in `kraft-ctl doctor`."""
+"""A server that runs interpreted says how to change that, in its log and in `chronik doctor`."""
 
 import json
 import shutil

@@ -1,4 +1,4 @@
-"""`kraft-ctl jobs`, `group pause` and the routes for jobs, on three nodes: with handlers, Celery and confluent-kafka."""
+"""`chronik jobs`, `group pause` and the routes for jobs, on three nodes: with handlers, Celery and confluent-kafka."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""`kraft-ctl backup restore --replace --keep-later` on a real node. `test_operator.py` does it under load, with kills and full disks."""
+"""`chronik backup restore --replace --keep-later` on a real node. `test_operator.py` does it under load, with kills and full disks."""
 
 import json
 import time

@@ -22,7 +22,7 @@ class JsonRunner(Runner):
 
     def _step(self, step: str) -> str:
         line = step.partition("\n")[0]
-        if "kraft-ctl" not in line:
+        if " chronik " not in line or "systemctl" in line:
             return super()._step(step)
         command = ["bash", "-c", self._as_run(line[2:]).removesuffix("> /dev/null")]
         environment = {**self._environment(), "CHRONIKCTL_FORMAT": "json"}

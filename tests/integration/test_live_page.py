@@ -71,7 +71,7 @@ def test_records_are_shown_filtered_and_paused(cluster: ProcessCluster, page: Pa
     expect(values).to_have_text(['{"id": 9007199254740993}'])
 
     opener.click()
-    command = page.get_by_text("kraft-ctl consume").inner_text()
+    command = page.get_by_text("chronik consume").inner_text()
     assert '{"id": 9007199254740993}' in kraft_ctl(cluster, *command.split()[1:]).stdout
     assert cluster.nodes[1].get("/console/")[0] == 404
     assert cluster.surprises() == []

@@ -37,7 +37,7 @@ def test_the_replicas_of_a_node_that_stays_away_are_rebuilt(tmp_path: Path) -> N
 
         wait_until("a task", task, 180)
         assert task()["what"] == "replace node 4" and task()["bytes_per_second"] == SLOW
-        wait_until("the reason in the health", lambda: "kraft-ctl task cancel 1" in one.get("/health")[1])
+        wait_until("the reason in the health", lambda: "chronik task cancel 1" in one.get("/health")[1])
         wait_until(
             "a node that copies", lambda: "chronik_replica_throttled{" in "".join(cluster.nodes[node].get("/metrics")[1] for node in (1, 2, 3))
         )

@@ -160,7 +160,7 @@ def test_nodes_without_the_flag_copy_their_replicas_and_create_no_empty_cluster(
         second.kill()  # it loses its disk, and nobody has removed the flag
         shutil.rmtree(second.directory / "data")
         second.start()
-        ends_with(second, 4, "kraft-ctl unregister 2")
+        ends_with(second, 4, "chronik unregister 2")
 
 
 def test_a_lost_object_of_one_share_ends_the_restore_of_all(tmp_path, saved, store):

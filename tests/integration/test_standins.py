@@ -152,7 +152,7 @@ def test_users_and_acls(run, ports, tmp_path):
         ("kafka-topics --alter --topic a --config a=b", "kafka-configs"),
         ("kafka-console-consumer --topic a --group g", "does not support --group"),
         ("kafka-console-producer --topic a --property parse.headers=true", "parse.headers"),
-        ("kafka-configs --alter --user a --add-config producer_byte_rate=1", "kraft-ctl quota"),
+        ("kafka-configs --alter --user a --add-config producer_byte_rate=1", "chronik quota"),
         ("kafka-acls --remove --topic a", "does not support --remove"),
         ("kafka-acls --add --allow-principal User:a --deny-host 127.0.0.2 --topic a", "--deny-host needs"),
         ("kafka-storage format --add-scram=SCRAM-SHA-256=[name=a,password=hush]", "does not support --add-scram,"),

@@ -1,4 +1,4 @@
-"""`kraft-ctl backup restore` on real nodes, with confluent-kafka as the client."""
+"""`chronik backup restore` on real nodes, with confluent-kafka as the client."""
 
 import json
 import time

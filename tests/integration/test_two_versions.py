@@ -170,7 +170,7 @@ def test_the_last_release_is_upgraded_under_load_while_both_versions_tier_and_ba
         assert consume(cluster, "clicks", len(written)) == written
         wait_saved(cluster, archive)
         assert "problems: 0" in ctl(cluster, "remote verify")
-        assert "kraft-ctl upgrade finalize" in ctl(cluster, "backup restore clicks --replace --keep-later --yes", code=1)
+        assert "chronik upgrade finalize" in ctl(cluster, "backup restore clicks --replace --keep-later --yes", code=1)
 
     with replacing(tmp_path / "restored", 1, remote) as restored:
         assert consume(restored, "clicks", len(written)) == written

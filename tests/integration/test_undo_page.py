@@ -156,13 +156,13 @@ class UndoRunner(Runner):
         command = super()._as_run(command).replace("2026-03-02T09:45", str(self._shop.stopped_ms))
         command = re.sub(r"2026-03-02T[\d:.]+", str(self._shop.saved_ms), command)
         login = f"CHRONIKCTL_USER=admin CHRONIKCTL_PASSWORD={shlex.quote(PASSWORD)} " if "--subject" in command else ""  # as from a context
-        return f"{login}{command} --yes" if command.startswith("kraft-ctl backup restore") else command
+        return f"{login}{command} --yes" if command.startswith("chronik backup restore") else command
 
     def _as_documented(self, text):
         return super()._as_documented(text).replace("User:ANONYMOUS", "User:billing  ")
 
     def _step(self, step):
-        if not step.startswith("$ chronik-server start "):
+        if not step.startswith("$ chronik start "):
             return super()._step(step)
         self._node.flags = shlex.split(step.replace(URL, self._url))[3:]
         self._node.start()

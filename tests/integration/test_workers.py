@@ -1,4 +1,4 @@
-"""`chronik-server start --workers 3`: brokers of one machine under a supervisor, with an idempotent producer."""
+"""`chronik start --workers 3`: brokers of one machine under a supervisor, with an idempotent producer."""
 
 from __future__ import annotations
 

@@ -171,7 +171,7 @@ def test_a_compiler_that_fails_midway_leaves_no_compiled_module(wheel, tmp_path)
 
 @pytest.fixture(scope="module")
 def cluster(installed: Path, project: Path) -> Iterator[tuple[str, str]]:
-    """Three nodes, started by `chronik-server dev`: their bootstrap servers, and the URL of a console."""
+    """Three nodes, started by `chronik dev`: their bootstrap servers, and the URL of a console."""
     base = free_base([10 * node + offset for node in range(3) for offset in (0, 1, 5)])
     command = [installed / "chronik-server", "dev", "--format", "json", "--kafka-port", str(base), "--admin-port", str(base + 5)]
     with subprocess.Popen(command, cwd=project, env=clean_environment(), stdout=subprocess.PIPE, text=True) as process:

@@ -48,7 +48,7 @@ def cluster(installed, tmp_path):
 
 
 def wait_healthy(machine):
-    wait_until("a healthy cluster", lambda: machine.run("kraft-ctl health").startswith("healthy"), WAIT_S)
+    wait_until("a healthy cluster", lambda: machine.run("chronik health").startswith("healthy"), WAIT_S)
 
 
 def read_all(server, group):
@@ -76,7 +76,7 @@ def test_every_partition_works_and_survives_a_killed_node(cluster):
     for server in servers.values():
         told = Producer({"bootstrap.servers": server}).list_topics(timeout=WAIT_S).brokers
         assert {node: f"{one.host}:{one.port}" for node, one in told.items()} == servers
-    findings = json.loads(machines[2].run("kraft-ctl doctor --format json", codes=(0, 1)))["findings"]  # temporary files may be in memory
+    findings = json.loads(machines[2].run("chronik doctor --format json", codes=(0, 1)))["findings"]  # temporary files may be in memory
     assert [one["level"] for one in findings if one["check"] in ("names", "ports", "advertised")].count("problem") == 0, findings
     assert any("3 of 3 advertised" in one["text"] for one in findings), findings
 

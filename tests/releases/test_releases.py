@@ -84,7 +84,7 @@ def test_old_topics_keep_their_records_and_new_ones_get_the_default(cluster, rel
     assert settings_of(cluster, "orders").items() >= {("retention.ms", "-1"), ("max.message.bytes", "2000000")}
     assert settings_of(cluster, "expiring")["retention.ms"] == "1000"
     assert settings_of(cluster, make_topic(cluster, "new"))["retention.ms"] == "604800000"
-    assert ("kraft-ctl config unset topic orders retention.ms" in cluster.log_tails(10_000)) == (release == FORMAT_1)
+    assert ("chronik config unset topic orders retention.ms" in cluster.log_tails(10_000)) == (release == FORMAT_1)
 
 
 def test_the_cluster_keeps_its_level_and_its_bucket(cluster, release):

@@ -63,7 +63,7 @@ class User:
         return self.run(*self.command("kraft-ctl"), *arguments, **options)
 
     def serve(self, *arguments):
-        """Start `chronik-server start` or `dev`. Its `terminate` is Ctrl-C."""
+        """Start `chronik start` or `dev`. Its `terminate` is Ctrl-C."""
         ports = ["--kafka-port", str(self.port), "--admin-port", str(self.port + 5)]
         with self.log.open("ab") as log:
             server, ready = _processes.start_server([*chronik.program(), *arguments, *ports], log, self.environment)

@@ -1,4 +1,4 @@
-"""`chronik-server dev`: when it reports that it is ready, and what `--host` opens."""
+"""`chronik dev`: when it reports that it is ready, and what `--host` opens."""
 
 import asyncio
 import os
@@ -83,7 +83,7 @@ def test_the_commands_of_the_banner_work_and_so_does_any_path_in_an_ascii_locale
                 line = dev.stdout.readline()
                 assert line, banner
                 banner += line
-            steps = dict(re.findall(r"^  (\w+): +(.*kraft-ctl .*)", banner, re.MULTILINE))
+            steps = dict(re.findall(r"^  (\w+): +(.*chronik .*)", banner, re.MULTILINE))
             printed = {name: subprocess.check_output(line, shell=True, cwd=tmp_path, text=True) for name, line in steps.items()}
         finally:
             dev.terminate()

@@ -1,4 +1,4 @@
-"""`chronik.write_topic` and `kraft-ctl sql --into` against real nodes."""
+"""`chronik.write_topic` and `chronik sql --into` against real nodes."""
 
 import json
 import random

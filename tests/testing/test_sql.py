@@ -1,4 +1,4 @@
-"""`kafka.sql`, `chronik.sql`, `chronik.read_topic` and `kraft-ctl sql` against real nodes."""
+"""`kafka.sql`, `chronik.sql`, `chronik.read_topic` and `chronik sql` against real nodes."""
 
 import gc
 import os

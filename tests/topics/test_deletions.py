@@ -94,7 +94,7 @@ async def test_a_deleted_right_stops_only_its_handler_and_a_deleted_user_is_name
         await handled(kafka, orders, "first", billed)
         ctl(kafka, "acl remove User:shop --group billing --operation all --yes", user="root", password="secret")
         await logged(kafka, caplog, "share group billing")
-        assert "kraft-ctl acl add" in caplog.text
+        assert "chronik acl add" in caplog.text
         await handled(kafka, orders, "second", mailed)
         assert mail.problem is None and "group mail" not in caplog.text and "second" not in billed
         kafka.allow("shop", "all", group="billing")
@@ -102,7 +102,7 @@ async def test_a_deleted_right_stops_only_its_handler_and_a_deleted_user_is_name
 
         with ClusterHandle.of({"servers": kafka.celery_url("root")}, PATIENCE_S).client() as client:
             users.delete(client, "shop")
-        await logged(kafka, caplog, "kraft-ctl user list")
+        await logged(kafka, caplog, "chronik user list")
         assert "login of user shop" in caplog.text
 
 

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.manual import PAGES, ROOT
 
 READING = re.compile(
-    r"kraft-ctl (?:status|health|nodes|partitions|lag|term|ping-peers|connectivity-test|latency-breakdown|verify-data|debug-state"
+    r"chronik (?:status|health|nodes|partitions|lag|term|ping-peers|connectivity-test|latency-breakdown|verify-data|debug-state"
     r"|\w+-(?:stats|status)|\w+ (?:list|describe|show|status))\b|(?:journalctl|grep|head|tail|sort) |curl -s(?: http\S+)+$"
 )
 
@@ -23,7 +23,7 @@ def harmful_steps(page):
     earlier = ""
     for block in re.finditer(r"```console\n(.*?)```", page, re.DOTALL):
         for line in re.findall(r"^[$#] .*", block[1], re.MULTILINE):
-            topic = re.search(r"kraft-ctl (?:produce|bench|topic delete) (\S+)", line)
+            topic = re.search(r"chronik (?:produce|bench|topic delete) (\S+)", line)
             if line.startswith("#"):
                 if not re.fullmatch(r"# on node \d+", line):
                     yield "a comment only names the machine", line
@@ -44,10 +44,10 @@ def test_no_page_shows_set_up_as_a_step():
     ("text", "step"),
     [
         ("", "# stop node 3"),
-        ("", "$ kraft-ctl group reset billing --topic orders --to-latest"),
-        ("", "$ seq 2000 | kraft-ctl produce orders"),
-        ("", "$ kraft-ctl bench orders"),
-        ("**You see**", "$ kraft-ctl health && systemctl stop chronik"),
+        ("", "$ chronik group reset billing --topic orders --to-latest"),
+        ("", "$ seq 2000 | chronik produce orders"),
+        ("", "$ chronik bench orders"),
+        ("**You see**", "$ chronik health && systemctl stop chronik"),
         ("**You see**", "$ curl -s http://node1:8080/admin/cluster/restart -X POST"),
     ],
 )

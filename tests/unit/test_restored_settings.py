@@ -165,7 +165,7 @@ def test_fewer_nodes_lower_what_they_cannot_meet_and_say_so():
 
 def test_records_keep_the_life_that_they_had_left():
     image, report = restore(node(), node(), age_ms=30 * DAY_MS)
-    assert f"kraft-ctl config unset broker all {RETENTION_PAUSE}" in report
+    assert f"chronik config unset broker all {RETENTION_PAUSE}" in report
     restored_ms = SAVED_MS + 30 * DAY_MS
     newest = [SAVED_MS - 6 * DAY_MS, SAVED_MS, restored_ms + DAY_MS]
     segments = [SEGMENT._replace(first_offset=at, end_offset=at + 1, max_timestamp=time_ms) for at, time_ms in enumerate(newest)]
@@ -229,7 +229,7 @@ async def test_a_mirror_stays_away_from_its_source_until_it_is_resumed():
     saved = cluster(mirrors={"m": Mirror("m", ("127.0.0.1:1",))})
     assert restore(node(), node(), saved)[0].mirrors == saved.mirrors
     image, report = restore(node(), node(), saved, takes_over=False)
-    assert "kraft-ctl mirror resume m" in report
+    assert "chronik mirror resume m" in report
     image = replace(image, mirrors={"m": ChangeMirror("m", bytes_per_second=5).changed(image)})
     with pytest.raises(SourceError, match="does not contact its source"), Source(image.mirrors["m"]) as source:
         await source.topics()

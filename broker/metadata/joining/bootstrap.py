@@ -189,7 +189,7 @@ class BootstrapDecision:
         if identity is not None and identity.state == "retired":
             return Refuse(
                 f"this data directory is out of date: node {self.node_id} has since run with a copy of it. Start the node with the newer directory; "
-                f"if that is lost, remove the broker from the cluster (kraft-ctl unregister {self.node_id}) and start with an empty directory"
+                f"if that is lost, remove the broker from the cluster (chronik unregister {self.node_id}) and start with an empty directory"
             )
         if self.data_exists and (identity is None or identity.state == "joining"):
             found = "no node.json" if identity is None else "a node.json from before this node joined its cluster"

@@ -27,7 +27,7 @@ _RESOURCES = frozenset(Resource) - {Resource.ANY}
 _OPERATIONS = frozenset(Operation) - {Operation.ANY}
 AUTHORIZERS = ("StandardAuthorizer", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
 _NO_SETTINGS: Mapping[str, str] = {}
-_ADVICE = "kraft-ctl config set broker all 'super.users=User:NAME' authorizer.class.name=StandardAuthorizer"
+_ADVICE = "chronik config set broker all 'super.users=User:NAME' authorizer.class.name=StandardAuthorizer"
 
 
 def cluster_settings(image: MetadataImage) -> Mapping[str, str]:
@@ -61,7 +61,7 @@ def check_settings(draft: Draft, name: str, settings: Mapping[str, str], current
     if draft.policy.has_issuer or any(one.own_users for broker in draft.image.brokers.values() for one in broker.listeners):
         known |= {user for user in super_users(settings) if user.startswith("User:")}
     if not super_users(settings) & known:
-        text = "super.users names no existing user, so nobody could manage ACLs. Create one (kraft-ctl user create NAME), and set both: "
+        text = "super.users names no existing user, so nobody could manage ACLs. Create one (chronik user create NAME), and set both: "
         raise KafkaError(ErrorCode.INVALID_CONFIG, text + _ADVICE)
 
 

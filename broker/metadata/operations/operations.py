@@ -171,7 +171,7 @@ def wiped_directory_text(node_id: int, known: BrokerImage) -> str:
     return (
         f"node id {node_id} is registered with data directory {known.directory_id} at {known.raft_address}, and this is a different data directory. "
         f"If that node still runs, give this one an id of its own. If its disk is lost, remove the old broker first "
-        f"(kraft-ctl unregister {node_id}), then start this one again: it comes back as a new replica. "
+        f"(chronik unregister {node_id}), then start this one again: it comes back as a new replica. "
         "The old identity is not reused, because votes and data that it acknowledged are lost"
     )
 
@@ -275,12 +275,10 @@ class SetConfigs(OperationBase, frozen=True, omit_defaults=True):
                     if key in stored:
                         _check_not_for_listeners(draft.image, key)
             if stored.get(LOGIN_SETTING, "") not in ("", current.get(LOGIN_SETTING)) and not draft.image.users:
-                raise KafkaError(
-                    ErrorCode.INVALID_CONFIG, "There is no user yet, so nobody could log in. Create one first: kraft-ctl user create NAME"
-                )
+                raise KafkaError(ErrorCode.INVALID_CONFIG, "There is no user yet, so nobody could log in. Create one first: chronik user create NAME")
             check_acl_settings(draft, self.name, stored, current)
             if self.name and stored.get(KEEP_DELETED) not in (None, current.get(KEEP_DELETED)):
-                text = f"{KEEP_DELETED} belongs to the cluster; set it for all brokers: kraft-ctl config set broker all {KEEP_DELETED}=MS"
+                text = f"{KEEP_DELETED} belongs to the cluster; set it for all brokers: chronik config set broker all {KEEP_DELETED}=MS"
                 raise KafkaError(ErrorCode.INVALID_CONFIG, text)
             for key, value in stored.items():
                 if key in settings.BROKER_SETTINGS and value != current.get(key):  # unknown ones are stored unchecked, as in Kafka, for plugins

@@ -139,7 +139,7 @@ def _end_restore(draft: Draft, restoration: r.Restoration, state: str, now_ms: i
     draft.add(r.ConfigChanged(RESOURCE_TOPIC, topic.name, RETENTION_PAUSE, Pause(0, now_ms).text()))
     if state == DONE:
         return DONE, restoration.remarks
-    advice = f"stop them, and run kraft-ctl backup restore --group NAME --at {restoration.time_ms}"
+    advice = f"stop them, and run chronik backup restore --group NAME --at {restoration.time_ms}"
     return state, _joined(message, f"{topic.name} is restored and open, but groups may lack their positions: {advice}")
 
 

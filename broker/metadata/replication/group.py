@@ -105,7 +105,7 @@ class MetaGroup:
         if (problem := why_unusable(store, group_log)) and not group_log.quarantined:
             raise DataDirectoryError(
                 f"{problem};  restore the files of {store.directory} from a copy, "
-                "or remove this broker from the cluster (kraft-ctl unregister ID) and start it with an empty data directory"
+                "or remove this broker from the cluster (chronik unregister ID) and start it with an empty data directory"
             )
         if not group_log.quarantined:
             store.discard_above(found.index if found is not None else 0)

@@ -30,9 +30,9 @@ def refusing_faults() -> Iterator[None]:
     except Damaged as error:
         raise Refused("damaged", str(error), "or choose an earlier time") from error
     except BackupError as error:
-        raise Refused("not_found", str(error), "see kraft-ctl backup list") from error
+        raise Refused("not_found", str(error), "see chronik backup list") from error
     except BucketError as error:
-        raise Refused("no_bucket", str(error), "try again, or run chronik-server config check") from error
+        raise Refused("no_bucket", str(error), "try again, or run chronik config check") from error
 
 
 def accept_gaps(gaps: list[str], allowed: bool) -> list[str]:

@@ -1,4 +1,4 @@
-"""Tasks of a node that are commands of `kraft-ctl`. Each runs in a process of its own with low priority, so that clients do not wait for it.
+"""Tasks of a node that are commands of `chronik`. Each runs in a process of its own with low priority, so that clients do not wait for it.
 
 If the node is killed, the process ends at its next line of progress, because nobody reads it.
 """
@@ -69,7 +69,7 @@ async def _run(state: TaskState, *arguments: str, token: str = "") -> Any:
     try:
         return json.loads(output)
     except ValueError:
-        raise Refused("failed", error or f"its process ended with {code}", f"run kraft-ctl {arguments[0]} on the machine of the node") from None
+        raise Refused("failed", error or f"its process ended with {code}", f"run chronik {arguments[0]} on the machine of the node") from None
 
 
 def _read_all(pipe: IO[bytes]) -> bytes:

@@ -31,7 +31,7 @@ ELECTION_MS = 5_000
 LOOK_AGAIN_S = 0.05
 SPACE_SHOWN_MS = 10_000
 """After this time, health checks show the space that a deleted topic has freed."""
-_LIST = "kraft-ctl topic list --deleted shows those that can be restored"
+_LIST = "chronik topic list --deleted shows those that can be restored"
 _CODES = {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: ("not_found", f"{_LIST}; a topic is kept only if {KEEP_DELETED} was set when it was deleted"),
     ErrorCode.TOPIC_ALREADY_EXISTS: ("topic_exists", "with --replace, the new topic is deleted in the same step"),
@@ -77,7 +77,7 @@ class DeletedTopics:
         try:
             await self._base.controller.submit(RestoreTopic(name, wanted, replace), CHANGE_TIMEOUT_MS)
         except KafkaError as error:
-            code, hint = _CODES.get(error.code, ("refused", "kraft-ctl health shows the state of the cluster"))
+            code, hint = _CODES.get(error.code, ("refused", "chronik health shows the state of the cluster"))
             raise Refused(code, error.message, hint) from error
         topic = self._base.image().topics[name]
         away = await self._wait_for_leaders(topic)

@@ -146,5 +146,5 @@ async def _patiently(topic: TopicImage, ask: Callable[[], Awaitable[_T]]) -> _T:
         except KafkaError as error:
             if loop.time() >= end_s:
                 reason = f"a leader of {topic.name} or a coordinator of its groups does not answer ({error.code.name})"
-                raise Refused("unavailable", reason, "see kraft-ctl health; if a partition is lost, leave out --keep-later") from error
+                raise Refused("unavailable", reason, "see chronik health; if a partition is lost, leave out --keep-later") from error
         await asyncio.sleep(RETRY_S)

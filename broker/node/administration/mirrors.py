@@ -51,9 +51,9 @@ PATTERN_CHECK_S = 3
 _SEE_PAGE = "see docs/guides/mirrors.md"
 _CODES = {
     ErrorCode.UNSUPPORTED_VERSION: ("older_version", "see docs/operations/upgrade.md"),
-    ErrorCode.REQUEST_TIMED_OUT: ("timeout", "see kraft-ctl mirror list before you try again"),
-    ErrorCode.COORDINATOR_NOT_AVAILABLE: ("refused", "try again; if it lasts, see kraft-ctl health"),
-    ErrorCode.RESOURCE_NOT_FOUND: ("not_found", "see kraft-ctl mirror list"),
+    ErrorCode.REQUEST_TIMED_OUT: ("timeout", "see chronik mirror list before you try again"),
+    ErrorCode.COORDINATOR_NOT_AVAILABLE: ("refused", "try again; if it lasts, see chronik health"),
+    ErrorCode.RESOURCE_NOT_FOUND: ("not_found", "see chronik mirror list"),
     ErrorCode.DUPLICATE_RESOURCE: ("exists", "choose another name"),
     ErrorCode.POLICY_VIOLATION: ("refused", _SEE_PAGE),
 }
@@ -210,5 +210,5 @@ class MirrorRequests:
             names = {*find_mirror(image, name).promoted, *(one.name for one in topics_of(image, name))}
         found = image.partition(topic, partition)
         if found is None or topic not in names:
-            raise Refused("not_found", f"mirror {name} has no partition {topic}-{partition}", f"see kraft-ctl mirror status {name}")
+            raise Refused("not_found", f"mirror {name} has no partition {topic}-{partition}", f"see chronik mirror status {name}")
         return msgspec.structs.asdict(await self._service().compare(name, found.group_id, offset))

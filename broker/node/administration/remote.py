@@ -60,7 +60,7 @@ class RemoteRequests:
         self._check_current()
         found = self._base.image().partition(topic, partition)
         if found is None:
-            raise Refused("not_found", f"partition {topic}-{partition} does not exist", "see kraft-ctl remote status")
+            raise Refused("not_found", f"partition {topic}-{partition} does not exist", "see chronik remote status")
         answer: Mapping[str, Any] | None = await self._ask(self._base.leaders.leader_of(found.group_id)[0], found.group_id, offset)
         if answer is None:
             raise Refused("no_leader", f"the leader of {topic}-{partition} has not answered", "try again")
@@ -102,7 +102,7 @@ class RemoteRequests:
         try:
             backups = await store.read(lambda bucket: Archive(bucket).backups())
         except BucketError as error:
-            raise Refused("no_bucket", str(error), "run chronik-server config check") from error
+            raise Refused("no_bucket", str(error), "run chronik config check") from error
         faults = {one.number: "its manifest is damaged" for one in backups if not one.readable}
         with suppress(OSError):
             if member.backups is not None:
@@ -139,10 +139,10 @@ class RemoteRequests:
             if made is None:
                 await asyncio.sleep(AGAIN_S)
             elif made.error:
-                raise Refused("no_backup", f"no backup has everything up to now: {made.error}", "see kraft-ctl remote status, or wait longer")
+                raise Refused("no_backup", f"no backup has everything up to now: {made.error}", "see chronik remote status, or wait longer")
             else:
                 return {"number": made.number, "time_ms": made.time_ms, "size_bytes": made.size_bytes, "note": keeping_note(self._base.image())}
-        raise Refused("no_leader", "the controller has not answered", "see kraft-ctl health; it needs 0.4.0 and remote.backup_interval")
+        raise Refused("no_leader", "the controller has not answered", "see chronik health; it needs 0.4.0 and remote.backup_interval")
 
     async def take_over(self) -> Mapping[str, Any]:
         member = self._member_with_bucket()
@@ -151,5 +151,5 @@ class RemoteRequests:
         except NotOwner as error:
             raise Refused("no_bucket", str(error), error.trouble.action) from error
         except BucketError as error:
-            raise Refused("no_bucket", str(error), "mend that and try again; chronik-server config check tries the bucket") from error
+            raise Refused("no_bucket", str(error), "mend that and try again; chronik config check tries the bucket") from error
         return {"url": self._base.config.remote.url}

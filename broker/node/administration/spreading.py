@@ -29,7 +29,7 @@ log = logging.getLogger("chronik_cluster")
 FOLLOWERS_LATER_MS = 30_000
 OBSTACLES = ("no_leader", "leaderless_partitions", "disk_full", "disk_nearly_full")
 """Problems with which moves would not end, or would do harm."""
-POSTPONED = Trouble("rebalance_postponed", "make room, or see kraft-ctl rebalance --dry-run", expires_ms=UNTIL_CLEARED)
+POSTPONED = Trouble("rebalance_postponed", "make room, or see chronik rebalance --dry-run", expires_ms=UNTIL_CLEARED)
 
 
 class Spreading:
@@ -93,10 +93,10 @@ class Spreading:
                 self._due = False
                 return
             if full := self._without_room(moves):
-                log.warning("The rebalance is postponed: too little free disk space on %s; see kraft-ctl rebalance --dry-run", nodes_text(full))
+                log.warning("The rebalance is postponed: too little free disk space on %s; see chronik rebalance --dry-run", nodes_text(full))
                 self._base.troubles.report(POSTPONED, f"the rebalance is postponed: too little free disk space on {nodes_text(full)}")
                 return
             task = await self._movement.rebalance(dry_run=False, plan=moves)
-            log.info("The nodes have changed: %d partitions are rebalanced. To stop this, run: kraft-ctl task cancel %s", len(moves), task["id"])
+            log.info("The nodes have changed: %d partitions are rebalanced. To stop this, run: chronik task cancel %s", len(moves), task["id"])
         except Refused as refused:
             log.info("The nodes have changed, but the rebalance is postponed: %s", refused)

@@ -118,7 +118,7 @@ class TaskRunner:
                 return self._hand_over_metadata("the leader is to be removed")
             if task.kind == DECOMMISSION and self._may_vote(task.node_id):
                 return f"waiting until the metadata can do without the vote of node {task.node_id}"
-            return await self._end(task, DONE, f"run kraft-ctl rebalance when node {task.node_id} is back" if task.kind == REPLACE else "")
+            return await self._end(task, DONE, f"run chronik rebalance when node {task.node_id} is back" if task.kind == REPLACE else "")
         result = await self._base.controller.submit(BeginMoves(task.task_id, begun), CHANGE_TIMEOUT_MS) if begun else None
         for item in result.items if result is not None else ():
             if item.error:

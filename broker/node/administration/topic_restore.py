@@ -206,7 +206,7 @@ class RestoreRequests:
         if at_ms is None:
             newest = await read_backup(self._member(), partial(newest_with, topic))
             if newest is None:
-                raise Refused("not_found", f"no kept backup has a topic {topic}", "check its name, and see kraft-ctl backup list")
+                raise Refused("not_found", f"no kept backup has a topic {topic}", "check its name, and see chronik backup list")
             return newest
         found = await read_backup(self._member(), partial(backup_at, at_ms))
         if topic not in found.image.topics:

@@ -58,7 +58,7 @@ class Upgrade:
             await self._base.controller.submit(FinalizeUpgrade(FEATURE_LEVEL), CHANGE_TIMEOUT_MS)
         except KafkaError as error:
             code = "timeout" if error.code == ErrorCode.REQUEST_TIMED_OUT else "not_upgraded"
-            raise Refused(code, error.message.rstrip("."), "see kraft-ctl upgrade status") from error
+            raise Refused(code, error.message.rstrip("."), "see chronik upgrade status") from error
         return self.status()
 
 

@@ -295,9 +295,7 @@ class Health:
         task = running_task(base.image())
         if task is not None and task.kind == REPLACE:
             text = f"node {task.node_id} has been away for longer than {REPLACE_AFTER}, so its replicas are being rebuilt on other nodes"
-            found.append(
-                Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run kraft-ctl task cancel {task.task_id}", task.node_id)
-            )
+            found.append(Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run chronik task cancel {task.task_id}", task.node_id))
         found += refusing_problems(base.image(), int_setting(base.settings, "min.insync.replicas"))
         found += self._differences.problems(base.clock.now_ms())
         return found + self._partition_problems() + self._near_limits() + self._lagging() + self._reported()

@@ -44,7 +44,7 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
     troubles = tuple(Sample({"code": code}, count) for code, count in sorted(base.troubles.counts().items()))
     yield Family("chronik_troubles_total", COUNTER, "Work that this node has skipped, dropped or refused, by its code in /health.", troubles)
     finalized = is_finalized(base.image(), FEATURE_LEVEL)
-    yield gauge("chronik_upgrade_finalized", "0 from an upgrade until kraft-ctl upgrade finalize, otherwise 1.", finalized)
+    yield gauge("chronik_upgrade_finalized", "0 from an upgrade until chronik upgrade finalize, otherwise 1.", finalized)
     yield gauge("chronik_cluster_nodes", "Nodes registered in the cluster.", len(base.image().brokers))
     yield gauge("chronik_metadata_leader_id", "Node id of the leader of the metadata, -1 when none is known.", leader_id)
     yield gauge("kraft_leader_id", "As chronik_metadata_leader_id, but 0 both for node 0 and when no leader is known.", max(0, leader_id))

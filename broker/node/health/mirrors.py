@@ -24,7 +24,7 @@ def mirror_problems(mirrors: Mapping[str, RunningMirror], node: int) -> Iterator
         }
         for code, texts in found.items():
             if texts:
-                yield Problem(code, DEGRADED, f"mirror {name}: {texts[0]}", f"see kraft-ctl mirror status {name}, and docs/guides/mirrors.md", node)
+                yield Problem(code, DEGRADED, f"mirror {name}: {texts[0]}", f"see chronik mirror status {name}, and docs/guides/mirrors.md", node)
 
 
 def mirror_families(mirrors: Mapping[str, RunningMirror]) -> Iterator[Family]:

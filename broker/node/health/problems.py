@@ -145,7 +145,7 @@ def partition_problems(image: MetadataImage, leaders: LeaderTable) -> list[Probl
     found = []
     if lost:
         text = f"{len(lost)} of {count} partitions are lost, because all their replicas were on nodes that force-membership removed: {named(lost)}"
-        action = "delete their topics (kraft-ctl topic delete NAME); create them again if you need them empty"
+        action = "delete their topics (chronik topic delete NAME); create them again if you need them empty"
         found.append(Problem("lost_partitions", DEGRADED, text, action))
     if leaderless:
         text = f"{len(leaderless)} of {count} partitions have no leader and cannot be used: {named(leaderless)}"
@@ -155,7 +155,7 @@ def partition_problems(image: MetadataImage, leaders: LeaderTable) -> list[Probl
         text = f"{affected} of {count} partitions are under-replicated; replicas that are missing or behind: {where}"
         action = "start these nodes, or wait until they have caught up"
         if removed := missing.keys() - image.brokers.keys():
-            action = f"start the removed {nodes_text(removed)} with an empty data directory, or give the replicas to other nodes: kraft-ctl rebalance"
+            action = f"start the removed {nodes_text(removed)} with an empty data directory, or give the replicas to other nodes: chronik rebalance"
         found.append(Problem("under_replicated_partitions", DEGRADED, text, action))
     return found
 
@@ -171,7 +171,7 @@ def refusing_problems(image: MetadataImage, default_min_insync: int) -> list[Pro
         replicas = min(len(one.replicas) for one in topic.partitions)
         if replicas < wanted:
             text = f"{what} fail: {name} has min.insync.replicas={wanted}, but a partition with only {replicas} of these replicas"
-            action = f"add nodes, or run kraft-ctl config set topic {name} min.insync.replicas={replicas}"
+            action = f"add nodes, or run chronik config set topic {name} min.insync.replicas={replicas}"
             found.append(Problem("too_few_replicas", DEGRADED, text, action))
     return found
 

@@ -163,7 +163,7 @@ class Replacement:
                 continue
             try:
                 if running is not None:
-                    raise Waiting(f"task {running.task_id} ({running.what}) is running", f"wait, or run kraft-ctl task cancel {running.task_id}")
+                    raise Waiting(f"task {running.task_id} ({running.what}) is running", f"wait, or run chronik task cancel {running.task_id}")
                 problem, started = await self._replace(image, node)
                 problems += [problem] if problem is not None else []
                 if started:
@@ -206,7 +206,7 @@ class Replacement:
         except KafkaError as error:
             raise Waiting(error.message, "wait; the node retries automatically") from error
         log.warning(
-            "%s: %d of its replicas are being rebuilt on other nodes. To stop this, start node %d or run: kraft-ctl task cancel %d",
+            "%s: %d of its replicas are being rebuilt on other nodes. To stop this, start node %d or run: chronik task cancel %d",
             _away(node),
             len(plan.moves),
             node,

@@ -87,7 +87,7 @@ class RestartWatch:
         """The mistakes of the configuration are only in the log: they may quote values, and more people may read health."""
         own, found = self._base.node_id, []
         if self._obstacles:
-            action = "its log says why; correct that before you restart it, and verify it with chronik-server config check"
+            action = "its log says why; correct that before you restart it, and verify it with chronik config check"
             found.append(Problem("restart_would_fail", DEGRADED, "the node would not start again with its configuration as it is now", action, own))
         if self._lost_file:
             text = f"the node would not start again: the file {self._lost_file} of its data directory and its copy are missing or damaged"

@@ -17,7 +17,7 @@ from broker.remote.bucket import BucketError
 from broker.remote.spans import Span
 from wal.troubles import UNTIL_CLEARED, Trouble
 
-NOT_COLLECTED = Trouble("backup_not_collected", "run chronik-server config check; the bucket grows meanwhile", 30_000, UNTIL_CLEARED)
+NOT_COLLECTED = Trouble("backup_not_collected", "run chronik config check; the bucket grows meanwhile", 30_000, UNTIL_CLEARED)
 
 
 class BackupCare:

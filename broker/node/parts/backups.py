@@ -37,14 +37,14 @@ BEHIND = Trouble("backup_behind", "mend the cause; check [remote] on all nodes (
 RETRY_MS = 5_000
 AGAIN_MS = 500
 GRACE_MS = 10_000
-NOT_FINALIZED = "backups begin after kraft-ctl upgrade finalize"
+NOT_FINALIZED = "backups begin after chronik upgrade finalize"
 
 
 def keeping_note(image: MetadataImage) -> str:
     """Why remote.backup_keep may not hold, or ""."""
     if is_finalized(image, RELEASE_0_4):
         return ""
-    return "Until kraft-ctl upgrade finalize, older backups are not safe: a node of 0.3.0 deletes them, or their tiered objects."
+    return "Until chronik upgrade finalize, older backups are not safe: a node of 0.3.0 deletes them, or their tiered objects."
 
 
 class Made(msgspec.Struct, frozen=True):

@@ -212,7 +212,7 @@ class ConsumerLag:
         try:
             return msgspec.structs.replace(lag, open_letters=await shares.letters.count(lag.group))
         except KafkaError as error:
-            problem = GroupProblem("letters_unknown", f"its dead letters cannot be counted: {error}", "if this lasts, see kraft-ctl health")
+            problem = GroupProblem("letters_unknown", f"its dead letters cannot be counted: {error}", "if this lasts, see chronik health")
             return msgspec.structs.replace(lag, open_letters=self.groups.get(lag.group, lag).open_letters, problems=(problem,))
 
     def _with_failures(self, lag: GroupLag, positions: Mapping[tuple[str, int], Position]) -> GroupLag:

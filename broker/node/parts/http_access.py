@@ -36,7 +36,9 @@ class HttpAccess:
 
     def _ready(self) -> tuple[Services, NodeConfig]:
         if self._attached is None:
-            raise Refused("no_leader", "this node is not ready, and cannot check users", "send admin.token, or run kraft-ctl on its machine as root")
+            raise Refused(
+                "no_leader", "this node is not ready, and cannot check users", "send admin.token, or run the command on its machine as root"
+            )
         if self.is_closed():
             raise Refused("no_leader", "this node admits no users, because it lacks the others' logins or ACLs", "use another node")
         return self._attached

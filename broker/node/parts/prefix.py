@@ -41,7 +41,7 @@ class MetaClaims:
     async def successor(self, newest: Owner | None, force: bool) -> Owner:
         base = self._base
         if not is_finalized(base.image(), RELEASE_0_3):
-            raise BucketError("the bucket is used after kraft-ctl upgrade finalize")
+            raise BucketError("the bucket is used after chronik upgrade finalize")
         if newest is not None and newest.origin != origin_of(base.image()):
             raise NotOwner(f"it belongs to cluster {newest.cluster_id}", FOREIGN)
         token = new_token(base.node_id, base.random_id()[:8])

@@ -100,7 +100,7 @@ class GroupSetup:
 
     def command(self, changes: Mapping[str, str]) -> str:
         pairs = " ".join(f"{name}={value}" for name, value in changes.items())
-        return f"kraft-ctl config set group {self._group} {pairs}"
+        return f"chronik config set group {self._group} {pairs}"
 
 
 def _create_dead_letters(client: Client, name: str) -> None:

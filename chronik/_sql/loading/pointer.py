@@ -28,7 +28,7 @@ def check_writes_no_topic(
     topic = found and next((one for one in topics() if one.lower() == found["name"].lower()), None)
     if not found or not topic:
         return
-    way = f"""To write rows to topic {topic}, run `kraft-ctl sql "QUERY" --into {topic}`, or call chronik.write_topic"""
+    way = f"""To write rows to topic {topic}, run `chronik sql "QUERY" --into {topic}`, or call chronik.write_topic"""
     if to_file and to_file["quote"] == "'":
         note(f"'{found['name']}' is a file, not the topic. {way}")
     elif to_file:

@@ -46,7 +46,7 @@ def _condition(arguments: argparse.Namespace) -> Condition:
 
 
 def moment_ms(text: str) -> int:
-    """The type of `--since`. It reads a time as `kraft-ctl group reset --to-time` does."""
+    """The type of `--since`. It reads a time as `chronik group reset --to-time` does."""
     try:
         return read_moment_ms(text, datetime.fromtimestamp(wall_time()))
     except ValueError as error:

@@ -146,7 +146,7 @@ def download(visit: Reading, part: Part, topic: Name, partition: Int, offset: Lo
 
 @routes.get("/records/export")
 def export(visit: Reading, request: Request) -> Response:
-    """All records of a search, in the format that `kraft-ctl produce` reads."""
+    """All records of a search, in the format that `chronik produce` reads."""
     search = Search.model_validate(dict(request.query_params))
     chunks = _lines(visit, search)
     first = next(chunks)  # so that a refusal is still an ordinary error

@@ -39,10 +39,10 @@ class Wanted(BaseModel):
 def obstacle(terms: Terms, sandboxed: bool) -> Failure | None:
     """Why this user can run no query on this node."""
     if terms.sql == "off":
-        return Failure("SQL is switched off in the console of this node", "use kraft-ctl sql, or change admin.sql")
+        return Failure("SQL is switched off in the console of this node", "use chronik sql, or change admin.sql")
     is_local_operator = terms.caller.unlimited and is_loopback(terms.caller.host)
     if not sandboxed and not (terms.sql == "local" and is_local_operator):
-        hint = 'use kraft-ctl sql. With admin.sql = "local", an operator on the node\'s own machine may run them without one'
+        hint = 'use chronik sql. With admin.sql = "local", an operator on the node\'s own machine may run them without one'
         return Failure("this system has no sandbox for queries, which needs seccomp on 64-bit Linux", hint)
     missing = _extras.missing("sql", "SQL")
     return None if missing is None else Failure("this node cannot run queries yet", missing)

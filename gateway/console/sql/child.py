@@ -59,7 +59,7 @@ def _outcome(link: Link, order: Order) -> Result | Failure:
     except MemoryError:
         return out_of_memory(order.limits)
     except Exception as error:  # noqa: BLE001 - this process has no log
-        return Failure(f"the query has failed: {error!r}"[:FAILURE_CHARACTERS_MAX], "try it with kraft-ctl sql, and please report it")
+        return Failure(f"the query has failed: {error!r}"[:FAILURE_CHARACTERS_MAX], "try it with chronik sql, and please report it")
 
 
 def _failure(text: str, limits: Limits) -> Failure:
@@ -67,7 +67,7 @@ def _failure(text: str, limits: Limits) -> Failure:
     if text.startswith("Out of Memory Error"):
         return out_of_memory(limits)
     if text.startswith("Permission Error"):
-        return Failure("a query in the console can read only topics, and no files, addresses or extensions", "use kraft-ctl sql for those")
+        return Failure("a query in the console can read only topics, and no files, addresses or extensions", "use chronik sql for those")
     return Failure(text.replace("--sample all, or sample=None", "tick Sample all records")[:FAILURE_CHARACTERS_MAX])
 
 
@@ -123,7 +123,7 @@ def _select(engine: Engine, order: Order) -> Result | Failure:
     started_s = time.monotonic()
     statements = engine.connection.extract_statements(engine.prepare(order.query))
     if [one.type for one in statements] != [duckdb.StatementType.SELECT]:
-        return Failure("the console runs exactly one SELECT", "use kraft-ctl sql for other statements, and for a PIVOT without IN")
+        return Failure("the console runs exactly one SELECT", "use chronik sql for other statements, and for a PIVOT without IN")
     relation = engine.connection.sql(statements[0])
     rows, cut = _rows_as_text(relation, order.limits)
     columns = [Column(name, str(kind)) for name, kind in zip(distinct_names(relation.columns), relation.types, strict=True)]

@@ -82,8 +82,8 @@ class Failure(Struct, tag="failure"):
 def out_of_memory(limits: Limits) -> Failure:
     message = f"the query needs more than its {limits.memory_bytes // 1_000_000:,} MB of memory"
     if limits.memory_bytes >= Limits().memory_bytes:
-        return Failure(message, "select fewer columns or groups, or use kraft-ctl sql, which has no such limit")
-    hint = "select fewer columns or groups, try when the node is less busy, use kraft-ctl sql on your own machine, or give the node more memory"
+        return Failure(message, "select fewer columns or groups, or use chronik sql, which has no such limit")
+    hint = "select fewer columns or groups, try when the node is less busy, use chronik sql on your own machine, or give the node more memory"
     return Failure(f"{message}, which is all that this node can spare now", hint)
 
 

@@ -75,7 +75,7 @@ class Query:
         finally:
             helper.end(process)
         if outcome is None:
-            hint = "the machine may be short of memory; otherwise try the query with kraft-ctl sql, and please report it"
+            hint = "the machine may be short of memory; otherwise try the query with chronik sql, and please report it"
             return Failure(f"the process of the query has ended without a result (status {process.returncode})", hint)
         return outcome
 
@@ -89,7 +89,7 @@ class Query:
                 with suppress(psutil.Error):  # it has ended, which its link reports
                     if not self._fits(psutil.Process(pid)):
                         return out_of_memory(self._limits_now)
-        hint = "read less with a condition on _timestamp, or use kraft-ctl sql, which has no such limit"
+        hint = "read less with a condition on _timestamp, or use chronik sql, which has no such limit"
         return Failure(f"the query was stopped after {limits.seconds:g} seconds", hint)
 
     def _fits(self, process: psutil.Process) -> bool:

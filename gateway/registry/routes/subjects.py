@@ -44,7 +44,7 @@ def delete_subject(user: User, name: Subject, permanent: bool = False) -> Any:
 
 @routes.post("/subjects/{subject}/restore")
 def restore_subject(user: User, name: Subject, body: Body, dry_run: Annotated[bool, Query(alias="dryRun")] = False) -> Any:
-    """For `kraft-ctl backup restore --subject`. Like an import it chooses ids, so it needs the right to the whole registry."""
+    """For `chronik backup restore --subject`. Like an import it chooses ids, so it needs the right to the whole registry."""
     user.check(Operation.ALTER_CONFIGS, None)
     check_depth(body)
     try:

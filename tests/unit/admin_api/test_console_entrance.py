@@ -80,7 +80,7 @@ def test_only_operators_get_a_link(entrance, authentication):
     http = entrance(authentication=authentication)
     assert http.post("/admin/console/link").status_code == 401
     assert http.post("/admin/console/link", auth=("ann", "password")).status_code == 403
-    assert http.get("/console/api/topics").json()["login"] == {"command": "kraft-ctl console", "secured": True}
+    assert http.get("/console/api/topics").json()["login"] == {"command": "chronik console", "secured": True}
 
 
 def test_a_link_opens_one_session_of_an_operator(entrance):

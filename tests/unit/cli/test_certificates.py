@@ -1,4 +1,4 @@
-"""The certificates of `chronik-server certificates`, and what the Raft port does with them."""
+"""The certificates of `chronik certificates`, and what the Raft port does with them."""
 
 import ssl
 from contextlib import AsyncExitStack, suppress

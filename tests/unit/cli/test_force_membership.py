@@ -1,4 +1,4 @@
-"""`chronik-server admin force-membership` on the files of a stopped node."""
+"""`chronik admin force-membership` on the files of a stopped node."""
 
 from __future__ import annotations
 

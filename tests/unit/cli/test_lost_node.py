@@ -1,4 +1,4 @@
-"""`chronik-server remove-lost-node` on the files of a stopped node."""
+"""`chronik remove-lost-node` on the files of a stopped node."""
 
 from __future__ import annotations
 

@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-import chronik
 from benchmarks.ports import free_ports
 from broker.config import single_node
 from broker.network.listener import ListenError
@@ -288,20 +287,20 @@ def test_start_imports_neither_the_admin_libraries_nor_rich():
 
 
 def test_the_next_command_can_be_pasted(tmp_path, monkeypatch):
-    """`chronik-server` alone failed for everybody who had started `.venv/bin/chronik-server`."""
+    """`chronik` alone fails for everybody who has started a program in `.venv/bin`."""
     monkeypatch.chdir(tmp_path)
-    script = tmp_path / ".venv" / "bin" / "chronik-server"
+    script = tmp_path / ".venv" / "bin" / "chronik"
     script.parent.mkdir(parents=True)
     script.touch(mode=0o755)
     monkeypatch.setenv("PATH", "/usr/bin")
     monkeypatch.setattr("sys.argv", [".venv/bin/chronik-server", "dev"])
-    assert next_command("start", "--config", "my node.toml") == ".venv/bin/chronik-server start --config 'my node.toml'"
+    assert next_command("start", "--config", "my node.toml") == ".venv/bin/chronik start --config 'my node.toml'"
     monkeypatch.setenv("PATH", f"{script.parent}:/usr/bin")
     monkeypatch.setattr("sys.argv", [str(script), "dev"])
-    assert next_command("start") == "chronik-server start"
+    assert next_command("start") == "chronik start"
 
 
 def test_the_next_command_without_an_installed_script_names_the_program(tmp_path, monkeypatch):
     monkeypatch.setattr("sys.argv", ["chronik/__main__.py", "dev"])
     monkeypatch.setattr("sys.executable", str(tmp_path / "python"))
-    assert next_command("start") == f"{shlex.join(chronik.program())} start"
+    assert next_command("start") == shlex.join([sys.executable, "-m", "chronik._command", "start"])

@@ -1,4 +1,4 @@
-"""`kraft-ctl memory-stats`, and the metric for swap."""
+"""`chronik memory-stats`, and the metric for swap."""
 
 import pytest
 

@@ -81,7 +81,7 @@ def test_each_front_end_adds_its_own_advice():
 
 
 def test_the_library_names_no_flag():
-    """Only `kraft-ctl` writes contexts, so their errors name it for all programs."""
+    """Only `chronik context` writes contexts, so their errors name it for all programs."""
     paths = [path for package in (library, job_client) for path in Path(package.__file__).parent.rglob("*.py")]
     texts = {path: path.read_text(encoding="utf-8") for path in paths}
     assert len(texts) > 30 and [path.name for path, text in texts.items() if re.search(r"--[a-z]{3}", text)] == ["contexts.py"]

@@ -114,10 +114,10 @@ def test_what_a_running_restore_refuses():
 
 def test_the_restore_and_the_pause_of_a_topic_wait_for_finalize():
     draft = new_draft(RELEASE_0_3)
-    with pytest.raises(KafkaError, match="kraft-ctl upgrade finalize"):
+    with pytest.raises(KafkaError, match="chronik upgrade finalize"):
         start(draft)
     (item,) = CreateTopics((NewTopic("orders", configs={RETENTION_PAUSE: "0-5"}, topic_id=b"n" * 16),)).execute(draft).items
-    assert "kraft-ctl upgrade finalize" in item.message
+    assert "chronik upgrade finalize" in item.message
     assert draft.records == []
 
 

@@ -116,7 +116,7 @@ def test_older_nodes_and_no_time_delete_at_once() -> None:
 def test_the_time_is_set_for_the_whole_cluster() -> None:
     replica = keeping()
     refused = replica.run(SetConfigs(4, "1", (ConfigChange(KEEP_DELETED, "5"),)))
-    assert refused.error == ErrorCode.INVALID_CONFIG and "kraft-ctl config set broker all" in refused.message
+    assert refused.error == ErrorCode.INVALID_CONFIG and "chronik config set broker all" in refused.message
     assert replica.run(SetConfigs(4, "", (ConfigChange(KEEP_DELETED, "5"),))).error == 0
 
 

@@ -46,7 +46,7 @@ def test_random_steps_of_an_upgrade(seed):
             case "use":
                 assert not replica.run(UseLevel(source.randint(1, AUTOMATIC_MAX))).error
                 result = replica.run(UseLevel(FEATURE_LEVEL))
-                assert not result.error if finalized else "kraft-ctl upgrade finalize" in result.message
+                assert not result.error if finalized else "chronik upgrade finalize" in result.message
             case step:
                 assert bool(replica.run(FinalizeUpgrade(FEATURE_LEVEL, step == "validate")).error) != possible
                 finalized |= possible and step == "finalize"

@@ -121,7 +121,7 @@ def test_lost_partitions_are_named_with_the_way_to_give_them_up():
     image = replace(make_image(), lost=frozenset([group_id(ORDERS, 1)]))
     lost, behind = partition_problems(image, Leaders())
     assert (lost.code, behind.code) == ("lost_partitions", "under_replicated_partitions")  # and not "leaderless", which suggests to start nodes
-    assert lost.reason.endswith("orders-1") and "kraft-ctl topic delete" in lost.action
+    assert lost.reason.endswith("orders-1") and "chronik topic delete" in lost.action
 
 
 def test_a_lost_quorum_is_unhealthy_and_counts_the_voters(node):

@@ -38,7 +38,7 @@ def test_avro_comments_are_not_stored():
 def test_what_0_2_cannot_parse_waits_for_finalize(schema):
     api = Api()
     api.node.level = AUTOMATIC_MAX
-    assert api.register("s", schema, schemaType="PROTOBUF") == 42205 and "kraft-ctl upgrade finalize" in api.message
+    assert api.register("s", schema, schemaType="PROTOBUF") == 42205 and "chronik upgrade finalize" in api.message
     assert not api.topic.records
     assert api.register("plain", P3 + 'import "confluent/type/decimal.proto"; message N {}', schemaType="PROTOBUF") == (1, 1)
     api.node.level = RELEASE_0_3

@@ -1,4 +1,4 @@
-"""What `kraft-ctl sql` prints."""
+"""What `chronik sql` prints."""
 
 import csv
 import io

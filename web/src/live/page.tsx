@@ -20,7 +20,7 @@ function Tail({ wanted, login, setLogin }: { wanted: Subscription; login?: Value
     <div class="stack">
       <Code text={row.value.text} />
       <pre>{[`Key: ${row.key.text}`, ...row.headers.map((one) => `${one.name}: ${one.value ?? one.value_base64 ?? null}`)].join("\n")}</pre>
-      <pre>{`kraft-ctl consume ${row.topic} --partition ${row.partition} --from-offset ${row.offset} --count 1`}</pre>
+      <pre>{`chronik consume ${row.topic} --partition ${row.partition} --from-offset ${row.offset} --count 1`}</pre>
     </div>
   );
   return (

@@ -62,7 +62,7 @@ export function Results(result: Result) {
     <>
       {cut && (
         <Notice tone="warn" title={cut}>
-          The chart and the export have only these, too. Aggregate or filter, or get all rows with kraft-ctl sql.
+          The chart and the export have only these, too. Aggregate or filter, or get all rows with chronik sql.
         </Notice>
       )}
       {warnings.map((warning) => (

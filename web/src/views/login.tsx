@@ -24,7 +24,7 @@ export function Login({ offer }: { offer?: LoginOffer }) {
         {way === "link" ? (
           <>
             <p>Run this on the node's machine, and open the link that it prints:</p>
-            <code>{offer?.command ?? "kraft-ctl console"}</code>
+            <code>{offer?.command ?? "chronik console"}</code>
           </>
         ) : (
           <Credentials key={way} byToken={way === "token"} />
@@ -56,7 +56,7 @@ function Credentials({ byToken }: { byToken: boolean }) {
   );
 }
 
-/** Redeems the ticket in a link of `kraft-ctl console`, and goes on to the overview. */
+/** Redeems the ticket in a link of `chronik console`, and goes on to the overview. */
 export function LoginByLink({ ticket }: { ticket: string }) {
   const [error, setError] = useState<ApiError>();
   useEffect(() => {

@@ -25,7 +25,7 @@ export function Mirrors() {
   const empty = (
     <Card>
       <Empty title="No mirrors">
-        Start one with <code>kraft-ctl mirror create</code>.
+        Start one with <code>chronik mirror create</code>.
       </Empty>
     </Card>
   );

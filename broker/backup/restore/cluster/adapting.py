@@ -109,7 +109,7 @@ class _Draft:
     def _name_unknown_settings(self, keeps_all_records: bool) -> None:
         self.lines.append("This backup is from 0.3.0, and lacks the old nodes' [kafka] section. Give it to the new nodes, if you have not.")
         if keeps_all_records:
-            remedy = "kraft-ctl config set broker all log.retention.ms=604800000"
+            remedy = "chronik config set broker all log.retention.ms=604800000"
             self.lines.append(f"Topics without retention.ms keep all records until you set a default, such as seven days: {remedy}")
 
     def _name_differences(self, known: Iterable[str], before: Mapping[str, SettingValue], new: Mapping[str, object]) -> None:
@@ -127,7 +127,7 @@ class _Draft:
             self._topic_configs[topic][name] = text
         if topics:
             reason = f"the new nodes' default, {format_value(now)}, would delete records"
-            self.lines.append(f"{name}={text} is set on {_named(topics)}, because {reason}. To end it: kraft-ctl config unset topic NAME {name}")
+            self.lines.append(f"{name}={text} is set on {_named(topics)}, because {reason}. To end it: chronik config unset topic NAME {name}")
 
     def fit_to_nodes(self) -> None:
         """Lower min.insync.replicas wherever there are too few nodes or replicas for it."""
@@ -159,13 +159,13 @@ class _Draft:
         for configs in self._topic_configs.values():
             if RETENTION_PAUSE in configs:  # that of a restored topic hides the cluster's
                 configs[RETENTION_PAUSE] = parse_pause(configs[RETENTION_PAUSE]).followed_by(pause).text()
-        remedy = f"kraft-ctl config unset broker all {RETENTION_PAUSE}"
+        remedy = f"chronik config unset broker all {RETENTION_PAUSE}"
         self.lines.append(f"The time since the backup does not count towards retention. To delete what has expired since: {remedy}")
 
     def detach_mirrors(self) -> None:
         """The old cluster may still run, and a promotion or a revert here would act on its real source."""
         self._mirrors = {name: msgspec.structs.replace(one, paused=True, detached=True) for name, one in self._saved.mirrors.items()}
-        self.lines += [f"Mirror {name} does not contact its source until you run: kraft-ctl mirror resume {name}" for name in self._mirrors]
+        self.lines += [f"Mirror {name} does not contact its source until you run: chronik mirror resume {name}" for name in self._mirrors]
 
 
 def saved_settings(manifest: Manifest, image: MetadataImage) -> Mapping[str, SettingValue]:

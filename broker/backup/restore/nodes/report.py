@@ -56,7 +56,7 @@ def describe(
     lines += [f"{reason}, so everything after that time is lost." for reason in skipped]
     if faults:
         lines += [*faults, "Transactions that wrote to these partitions may be torn. No aborted record appears."]
-    lines += [f"Tiered records stay in {url}, so keep it. Only their indexes were read; run kraft-ctl remote verify." for url in sorted(prefixes)]
+    lines += [f"Tiered records stay in {url}, so keep it. Only their indexes were read; run chronik remote verify." for url in sorted(prefixes)]
     if taken_over:
         lines.append("The old cluster can no longer change the bucket.")
     elif prefixes:

@@ -1,4 +1,4 @@
-"""The file with the contexts of `kraft-ctl`: addresses and logins of clusters, by name. Only its owner may read it, because it can hold tokens."""
+"""The file with the contexts of `chronik`: addresses and logins of clusters, by name. Only its owner may read it, because it can hold tokens."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FIELDS = ("servers", "admin", "token", "user", "sasl_mechanism", "tls_ca", "tls_
 """Names of the settings that a context can hold."""
 ADDRESS_KEYS = ("servers", "admin", "registry")
 _FLAGS_OF_CONTEXT_SET = {"servers": "--bootstrap-server", "admin": "--admin", "registry": "--registry"}
-"""Whatever program reads the contexts, `kraft-ctl` writes them."""
+"""Whatever program reads the contexts, `chronik context` writes them."""
 
 
 class Contexts:
@@ -46,7 +46,7 @@ class Contexts:
 
     def get(self, name: str) -> dict[str, str]:
         if name not in self.named:
-            raise SettingError("there is no context {name}; see `kraft-ctl context list`", Cause.NO_CONTEXT, name=name)
+            raise SettingError("there is no context {name}; see `chronik context list`", Cause.NO_CONTEXT, name=name)
         return self.named[name]
 
     def save(self) -> None:
@@ -86,7 +86,7 @@ def with_context(flags: Mapping[str, Any], warn: Callable[[str], None]) -> dict[
     if "tls_ca" in flags and is_url(stored.get("servers", "")):  # its login and TLS also hold for the registry
         found.setdefault("servers", stored["servers"])
     if needed not in found:  # the default would be another cluster
-        template = "context {name} has no address for this command; run `kraft-ctl context set {name} {flag} HOST:PORT`"
+        template = "context {name} has no address for this command; run `chronik context set {name} {flag} HOST:PORT`"
         raise SettingError(template, name=name, flag=_FLAGS_OF_CONTEXT_SET[needed])
     return found
 

@@ -29,7 +29,7 @@ def read_login(user: str | None, sasl_mechanism: str | None, ask_password: Calla
     if not user:
         token_id, _, password = _token_in(DELEGATION_TOKEN).partition(":")
         if not password:
-            raise SettingError(f"{DELEGATION_TOKEN} must be ID:PASSWORD, from `kraft-ctl token create`")
+            raise SettingError(f"{DELEGATION_TOKEN} must be ID:PASSWORD, from `chronik token create`")
         return Login(token_id, password, mechanism, delegated=True)
     user = user.rstrip("\r\n")
     password = os.environ.get(PASSWORD, "")

@@ -306,7 +306,7 @@ def _remedy(error: Exception) -> str:
     """For what an operator may have deleted."""
     code = error.code if isinstance(error, RefusedError) else None
     if code in (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.GROUP_AUTHORIZATION_FAILED):
-        return ". `kraft-ctl acl add` grants rights"
+        return ". `chronik acl add` grants rights"
     if code == ErrorCode.SASL_AUTHENTICATION_FAILED:
-        return ". Check the password, and that `kraft-ctl user list` has the user"
+        return ". Check the password, and that `chronik user list` has the user"
     return ""

@@ -34,7 +34,7 @@
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name .) }}
 {{- if include "chronik.isServing" $pod }}
 {{- $refusal := printf "replicas is %d, which would remove %s-%d with its data" $wanted $name . }}
-{{- $advice := printf "Keep replicas=%d, or first run `kraft-ctl decommission N` for each pod that shall go" $running }}
+{{- $advice := printf "Keep replicas=%d, or first run `chronik decommission N` for each pod that shall go" $running }}
 {{- if lt $wanted 3 }}
 {{- fail (printf "%s: fewer than three nodes cannot hold three replicas of a partition. %s" $refusal $advice) }}
 {{- else if not (and (include "chronik.movesData" $) (dig "metadata" "annotations" "chronik/moves-data" "" $pod)) }}

@@ -1,4 +1,4 @@
-"""The ACLs that the flags of `kraft-ctl acl` mean."""
+"""The ACLs that the flags of `chronik acl` mean."""
 
 from __future__ import annotations
 

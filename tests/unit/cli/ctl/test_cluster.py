@@ -23,7 +23,7 @@ def test_status_names_problems_and_what_to_do(node: Node) -> None:
         Exit.OK,
         "Cluster: c1\nStatus: HEALTHY\nLeader: node 1 (term 4)\nNodes: 1/2 healthy\nCommit index: 120\nTopics: 1 with 2 partitions\n"
         "Warning: topic orders does not survive the loss of a node: a partition needs a majority of its replicas, so it needs them on three nodes\n"
-        "  add a third node, then run kraft-ctl reassign --replicas 3 orders\n",
+        "  add a third node, then run chronik reassign --replicas 3 orders\n",
     )
     node.responses["/health"] = [(503, DEGRADED)]
     code, text = run(node, "status")

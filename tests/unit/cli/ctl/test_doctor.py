@@ -1,4 +1,4 @@
-"""Findings of `kraft-ctl doctor`, each with its remedy."""
+"""Findings of `chronik doctor`, each with its remedy."""
 
 from __future__ import annotations
 

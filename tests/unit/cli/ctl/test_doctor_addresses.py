@@ -1,4 +1,4 @@
-"""`kraft-ctl doctor` finds out who answers at the advertised addresses."""
+"""`chronik doctor` finds out who answers at the advertised addresses."""
 
 import asyncio
 import ssl

@@ -1,4 +1,4 @@
-"""Which listener of nodes in containers `kraft-ctl doctor` checks, and their memory."""
+"""Which listener of nodes in containers `chronik doctor` checks, and their memory."""
 
 import json
 

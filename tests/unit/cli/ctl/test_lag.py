@@ -1,4 +1,4 @@
-"""`kraft-ctl lag` and the figures of single nodes, when a part of the cluster does not respond."""
+"""`chronik lag` and the figures of single nodes, when a part of the cluster does not respond."""
 
 from __future__ import annotations
 

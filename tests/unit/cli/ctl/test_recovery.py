@@ -26,7 +26,7 @@ def test_the_steps_to_continue_with_one_node(node: Node) -> None:
     node.responses["/admin/cluster/leader"] = [(503, {"error": "no_leader"})]
     code, text = run(node, "force-new-cluster", "--node=node3")
     assert code == Exit.FAILED
-    assert """chronik-server admin force-membership --node-id 3 --members '{"voters":[3],"learners":[]}' --dry-run""" in text
+    assert """chronik admin force-membership --node-id 3 --members '{"voters":[3],"learners":[]}' --dry-run""" in text
     code, text = run(node, "force-new-cluster", "--node=7")
     assert code == Exit.NOT_FOUND and "the nodes are 1 (node1:9093), 3 (node3:9093)" in text
 
