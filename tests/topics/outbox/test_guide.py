@@ -19,7 +19,8 @@ import chronik
 from tests.topics.support import CHRONIK, PATIENCE_S, environment, started
 
 pytestmark = pytest.mark.slow
-PAGE = (Path(__file__).parents[3] / "docs/guides/outbox.md").read_text()
+DOCS = Path(__file__).parents[3] / "docs"
+PAGE = "".join((DOCS / name).read_text() for name in ("guides/outbox.md", "guides/handling-once.md", "operations/outbox-relay.md"))
 PROJECT = {
     "shop/__init__.py": "",
     "shop/models.py": "from django.db import models\nclass Order(models.Model):\n    drink = models.TextField()\n",
