@@ -7,15 +7,13 @@ import inspect
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from concurrent.futures import Future
-from contextvars import Context, copy_context
-from dataclasses import dataclass
+from contextvars import copy_context
 from importlib import import_module
 from math import inf
 from typing import Any, TypeVar
 
 from chronik._clock import monotonic
-from chronik._kafka.client.sharing.holdings import Job
+from chronik._topics.calls import TIMED_OUT_STATES, Call
 from chronik._topics.handlers import Handler, name_of
 from chronik._topics.hooks import Hook, resumed
 from chronik._topics.record import Record
@@ -23,29 +21,6 @@ from chronik._topics.threads import Threads
 
 Result = TypeVar("Result")
 _ENDED = object()
-
-
-@dataclass(eq=False, slots=True)
-class Call:
-    """One attempt of a job. `began_s`: infinite until its value is decoded. `is_overdue`: it has passed the handler's timeout.
-
-    `context`: that in which the function has failed, with what the hooks had set. `on_thread`, `thread_id`: of a plain function.
-    `is_stopped`: the end of the worker has cancelled the function. `stalls`, `stalled_s`: of the event loop, which its timeout leaves out.
-    """
-
-    job: Job
-    began_s: float = inf
-    is_overdue: bool = False
-    is_stopped: bool = False
-    context: Context | None = None
-    on_thread: Future[Any] | None = None
-    thread_id: int = 0
-    stalls: int = 0
-    stalled_s: float = 0.0
-
-    @property
-    def holds_thread(self) -> bool:
-        return self.on_thread is not None and not self.on_thread.done()
 
 
 class Caller:
@@ -70,9 +45,13 @@ class Caller:
         self._reconnecting: asyncio.Task[None] | None = None
 
     async def call(self, call: Call, value: object, record: Record[Any] | None) -> None:
-        """It steps through the hooks itself, because a context manager for each would double their cost."""
+        """Run the hooks and the function. It steps through the hooks itself, because a context manager for each would double their cost.
+
+        Raises CancelledError if the end of the worker has cancelled the function, even if a hook swallows that.
+        """
         arguments = (value, record) if self._handler.takes_record else (value,)
         entered: list[tuple[Hook, Any]] = []
+        was_interrupted = False
         try:
             for hook in self._loop_hooks:
                 steps = hook.start(record)
@@ -83,6 +62,7 @@ class Caller:
                 await (self._function(*arguments) if self._is_async else self._call_plain(call, arguments, record))
             except BaseException as error:
                 self._notice_failure(call, error)
+                was_interrupted = isinstance(error, asyncio.CancelledError) and self._is_ending()
                 raise
             while entered:
                 hook, steps = entered.pop()
@@ -91,14 +71,15 @@ class Caller:
         except BaseException:
             async with resumed(entered):
                 raise
+        if was_interrupted:
+            raise asyncio.CancelledError
 
     def _notice_failure(self, call: Call, error: BaseException) -> None:
         """Raises TimeoutError in place of the cancellation of an overdue call."""
         if call.context is None:
             call.context = copy_context()
-        if call.is_overdue and isinstance(error, asyncio.CancelledError) and not call.holds_thread:
+        if call.state in TIMED_OUT_STATES and isinstance(error, asyncio.CancelledError) and not call.thread_runs:
             raise self._handler.timeout_error() from error
-        call.is_stopped = isinstance(error, asyncio.CancelledError) and self._is_ending()
 
     async def on_thread(self, function: Callable[..., Result], *arguments: object) -> Result:
         return await asyncio.wrap_future(self._threads.submit(copy_context().run, function, *arguments))
@@ -108,13 +89,13 @@ class Caller:
 
     async def _call_plain(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> None:
         """A plain function that returns a coroutine is a decorator's wrapper, and its work is not done before that has run."""
-        call.on_thread = self._threads.submit(copy_context().run, self._run_thread, call, arguments, record)
+        call.thread = self._threads.submit(copy_context().run, self._run_thread, call, arguments, record)
         while True:
             try:
-                result = await asyncio.wrap_future(call.on_thread)
+                result = await asyncio.wrap_future(call.thread)
                 break
             except asyncio.CancelledError:  # the deadline of a hook cannot end a thread either
-                if self._is_ending() or not call.holds_thread:
+                if self._is_ending() or not call.thread_runs:
                     raise
         if inspect.isawaitable(result):
             await result

@@ -6,10 +6,10 @@ import asyncio
 import logging
 import sys
 import traceback
-from collections.abc import Mapping
 
 from chronik._kafka.client.sharing.consumer import ShareConsumer
-from chronik._topics.calling import Call, Caller
+from chronik._topics.calling import Caller
+from chronik._topics.calls import Call, CallEvent, Calls, CallState
 from chronik._topics.failures import place_of, report
 from chronik._topics.handlers import Handler
 
@@ -22,14 +22,11 @@ STALLS_MAX = 10
 
 
 class Timeouts:
-    """Watches the calls that run. A coroutine is cancelled; a thread cannot be.
+    """Watches the calls that run, and makes them overdue and stuck. A coroutine is cancelled; a thread cannot be."""
 
-    `stuck`: calls that keep their locks, so that no retry overlaps them, but have left their places to other jobs.
-    """
-
-    def __init__(self, handler: Handler, caller: Caller, calls: Mapping[Call, asyncio.Task[None]]) -> None:
+    def __init__(self, handler: Handler, caller: Caller, calls: Calls) -> None:
         self.count = 0
-        self.stuck: set[Call] = set()
+        """So many calls have timed out."""
         self._handler = handler
         self._caller = caller
         self._calls = calls
@@ -40,30 +37,30 @@ class Timeouts:
         timeout_s = self._handler.timeout_s
         if timeout_s is None or late_s < STALL_SHARE * timeout_s:
             return
-        for call in self._calls:
-            if call.began_s < now_s and call.stalls < STALLS_MAX and not call.holds_thread and call not in self.stuck:
+        for call in self._calls.tasks:
+            if call.began_s < now_s and call.stalls < STALLS_MAX and not call.thread_runs and call.state is not CallState.STUCK:
                 call.stalls += 1
                 call.stalled_s += min(late_s, now_s - call.began_s)
 
     def enforce(self, consumer: ShareConsumer, now_s: float) -> None:
-        for call in self._overdue(now_s):
-            if not call.is_overdue:
-                call.is_overdue = True
+        for call in self._expired(now_s):
+            if call.state is CallState.RUNNING:
+                self._calls.advance(call, CallEvent.TIMED_OUT)
                 self.count += 1
-                if not call.holds_thread:
-                    self._calls[call].cancel()
-        for call in self._overdue(now_s - CLEAN_UP_S):
-            if call not in self.stuck:
-                self.stuck.add(call)
+                if not call.thread_runs:
+                    self._calls.tasks[call].cancel()
+        for call in self._expired(now_s - CLEAN_UP_S):
+            if call.state is CallState.OVERDUE:
+                self._calls.advance(call, CallEvent.CLEAN_UP_TIMED_OUT)
                 consumer.set_aside(call.job, counts=True)
                 report(logging.ERROR, self._handler, call.job, "cannot be stopped%s", _stack_of(call), error=self._handler.timeout_error())
 
     def problem(self, now_s: float) -> str | None:
         """Any thread may call it, so it also finds a call that blocks the event loop."""
-        overdue = self._overdue(now_s - CLEAN_UP_S)
+        overdue = self._expired(now_s - CLEAN_UP_S)
         if overdue:
             blocking = asyncio.current_task(self._loop)
-            call = next((one for one in overdue if self._calls.get(one) is blocking), overdue[0])
+            call = next((one for one in overdue if self._calls.tasks.get(one) is blocking), overdue[0])
             times = f"has run for {now_s - call.began_s:.0f} s with a timeout of {self._handler.timeout_s:g} s"
             return f"{place_of(self._handler, call.job)} {times}, and cannot be stopped; restart the process"
         if self.is_django_stuck(now_s):
@@ -76,16 +73,17 @@ class Timeouts:
         return timeout_s is not None and now_s - self._caller.django_waits_since_s >= timeout_s
 
     def is_stuck(self, call: Call, now_s: float) -> bool:
-        return self._is_overdue(call, now_s - CLEAN_UP_S)
+        """Judge by the clock, because the state of an abandoned call no longer changes."""
+        return self._has_expired(call, now_s - CLEAN_UP_S)
 
-    def _overdue(self, now_s: float) -> list[Call]:
-        return [] if self._handler.timeout_s is None else [call for call in list(self._calls) if self._is_overdue(call, now_s)]
+    def _expired(self, now_s: float) -> list[Call]:
+        return [] if self._handler.timeout_s is None else [call for call in list(self._calls.tasks) if self._has_expired(call, now_s)]
 
-    def _is_overdue(self, call: Call, now_s: float) -> bool:
+    def _has_expired(self, call: Call, now_s: float) -> bool:
         timeout_s = self._handler.timeout_s
         return timeout_s is not None and now_s - call.began_s - call.stalled_s >= timeout_s
 
 
 def _stack_of(call: Call) -> str:
-    frame = sys._current_frames().get(call.thread_id) if call.holds_thread else None  # documented, despite its name
+    frame = sys._current_frames().get(call.thread_id) if call.thread_runs else None  # documented, despite its name
     return "" if frame is None else ". Its thread is at:\n" + "".join(traceback.format_stack(frame)).rstrip()

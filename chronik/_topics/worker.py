@@ -1,6 +1,7 @@
 """Runs one handler: takes jobs from a share consumer, calls the function, and turns the result into a verdict.
 
 It lives on an event loop. The consumer's own thread renews the locks, so they last while the loop is blocked.
+The states of its calls are in `calls.py`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from collections.abc import Callable, Sequence
 from concurrent import futures
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
+from enum import IntEnum, auto
+from functools import cached_property, partial
 from typing import Any, TypeVar
 
 from chronik._clock import monotonic, wall_time
@@ -27,14 +29,15 @@ from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._kafka.sharing import Ending, Verdict
 from chronik._topics import tracing
-from chronik._topics.calling import Call, Caller
+from chronik._topics.calling import Caller
+from chronik._topics.calls import TIMED_OUT_STATES, Call, CallEvent, Calls, CallState
 from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError, explained
 from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, report
 from chronik._topics.handlers import Handler
 from chronik._topics.hooks import Hook, call_hooks
 from chronik._topics.limits import LimitsWatch, mark_of
 from chronik._topics.link import link_to
-from chronik._topics.provisioning import GroupPlan, create_topic, ensure_group
+from chronik._topics.provisioning import create_topic, ensure_group
 from chronik._topics.record import received
 from chronik._topics.suspects import SUSPECTS_TURN
 from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
@@ -67,14 +70,34 @@ async def on_own_thread(function: Callable[[], Result]) -> Result:
         thread.shutdown(wait=False)
 
 
+class WorkerState(IntEnum):
+    """The states of a worker. It only moves down this list."""
+
+    TAKING = auto()
+    """It begins jobs, once it is started."""
+    DRAINING = auto()
+    """It begins no job, and lets its calls finish."""
+    CANCELLING = auto()
+    """It has cancelled its calls, and gives their jobs back without waiting for their threads."""
+
+
 class Worker:
-    """The member of a group that works for one handler. Schedules, Taskiq and the test fixture have subclasses."""
+    """A worker is the member of a share group that works for one handler.
+
+    Schedules, Taskiq and the test fixture have subclasses. They may replace any name without an underscore, above all the steps of a job:
+    `wants`, `begin`, `decode` and `settle`.
+    """
 
     rollout_s = ROLLOUT_S
+    create_topic = staticmethod(create_topic)
 
     def __init__(self, handler: Handler, hooks: Sequence[Hook] = call_hooks) -> None:
         self.handler = handler
+        self.plan = handler.group
+        """It sets its group up with this."""
         self.link = link_to(handler.destination)
+        self.state = WorkerState.TAKING
+        self.consumer: ShareConsumer | None = None
         self.errors = Backoff()
         """From the start on, those of the consumer."""
         self.crash: Exception | None = None
@@ -83,28 +106,30 @@ class Worker:
         """The attempts that have ended."""
         self.outcomes = dict.fromkeys(Outcome, 0)
         self.call_seconds = 0.0
-        self._calls: dict[Call, asyncio.Task[None]] = {}
-        self._abandoned: list[Call] = []
-        """Calls whose threads have outlasted their cancelled tasks."""
+        self._calls = Calls()
         self._context = copy_context()
         self._delivery_limit = 0
         """That of the group; 0 until the cluster has answered."""
-        self._threads_end_in_s: float | None = None
+        self._threads_end_in_s = 0.0
+        """While it is cancelling, the jobs that it gives back are due after this time."""
         self._loop = asyncio.get_running_loop()
         self._caller = Caller(handler, hooks, 2 * handler.concurrency, self._is_ending)
         self.timeouts = Timeouts(handler, self._caller, self._calls)
         self._owner: asyncio.Task[Any] | None = None
-        self._consumer: ShareConsumer | None = None
         self._registry_backoff = Backoff()
         self._registry_turn = asyncio.Lock()
         self._is_called = False
-        self._is_stopping = False
         self._finished_before = 0
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def busy(self) -> int:
-        return len(self._calls)
+        return len(self._calls.tasks)
+
+    @cached_property
+    def member(self) -> str:
+        """Its name in the group, which shows the other members its limits."""
+        return member_name(self.handler.name[:90] + mark_of(self.plan.limits.values()))
 
     @property
     def failure(self) -> Exception | None:
@@ -118,24 +143,24 @@ class Worker:
 
     @property
     def is_working(self) -> bool:
-        return self._delivery_limit > 0 and not self._is_stopping
+        return self._delivery_limit > 0 and self.state is WorkerState.TAKING
 
     @property
     def has_live_threads(self) -> bool:
         """Whether a plain function still runs, and is not stuck."""
-        return any(call.holds_thread and not self.timeouts.is_stuck(call, monotonic()) for call in (*self._calls, *self._abandoned))
+        return any(not self.timeouts.is_stuck(call, monotonic()) for call in self._calls.on_threads())
 
     @property
     def _places(self) -> int:
         """Stuck calls leave their places to others, but each place only once."""
-        return self.handler.concurrency + min(len(self.timeouts.stuck), self.handler.concurrency)
+        return self.handler.concurrency + min(len(self._calls.in_state[CallState.STUCK]), self.handler.concurrency)
 
     def _is_ending(self) -> bool:
-        """The end of `asyncio.run` cancels the calls together with the task that would stop the worker."""
-        return self._is_stopping or (self._owner is not None and self._owner.cancelling() > 0)
+        """Whether a cancellation is meant for the worker. The end of `asyncio.run` cancels the calls together with the task that would stop it."""
+        return self.state >= WorkerState.DRAINING or (self._owner is not None and self._owner.cancelling() > 0)
 
     def oldest_call_s(self, now_s: float) -> float:
-        return max([0.0, *(now_s - call.began_s for call in list(self._calls))])
+        return max([0.0, *(now_s - call.began_s for call in list(self._calls.tasks))])
 
     def description(self) -> str:
         handler = self.handler
@@ -154,77 +179,66 @@ class Worker:
         handler = self.handler
         self._context = copy_context()
         self._owner = asyncio.current_task()
-        member = self._member_name()
-        limits_watch = LimitsWatch(handler.group.name, handler.topic, self._plan.limits, member)
-        provisioner = Provisioner(handler.group.name, self._create_topic, self._ensure_group, None, log, limits_watch)
-        consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, provisioner, self._call_for_jobs, log, member)
-        self._consumer = consumer
+        limits_watch = LimitsWatch(handler.group.name, handler.topic, self.plan.limits, self.member)
+        provisioner = Provisioner(handler.group.name, self.create_topic, self._ensure_group, None, log, limits_watch)
+        consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, provisioner, self._call_for_jobs, log, self.member)
+        self.consumer = consumer
         self.errors = consumer.errors
         consumer.limit(handler.concurrency)
         consumer.count_calls(handler.last_attempt, round(1000 * (handler.timeout_s or 0)))
         consumer.subscribe([handler.topic])
 
     def stop_taking(self) -> None:
-        """Give back the jobs that have not begun."""
-        self._is_stopping = True
-        if self._consumer is not None:
-            self._consumer.subscribe(())
-
-    async def stop(self) -> None:
-        """Give back the jobs that have not begun, and wait for the others unless they are stuck. If it is cancelled, so are they."""
-        consumer = self._consumer
-        try:
-            self.stop_taking()
-            while self._calls.keys() - self.timeouts.stuck:
-                await asyncio.wait(self._calls.values(), timeout=AHEAD_S)
-        finally:
-            self._caller.close()
-            if consumer is not None:
-                await self._close(consumer)
+        """Begin to drain, and give back the jobs that have not begun."""
+        self.state = max(self.state, WorkerState.DRAINING)
+        if self.consumer is not None:
+            self.consumer.subscribe(())
 
     def cancel(self, threads_end_in_s: float = 0.0) -> None:
         """Give back the jobs that have begun. Their threads cannot be interrupted, so they are due again only after this time."""
-        self._is_stopping = True
+        self.state = WorkerState.CANCELLING
         self._threads_end_in_s = threads_end_in_s
-        for task in self._calls.values():
+        for task in self._calls.tasks.values():
             task.cancel()
 
-    async def _close(self, consumer: ShareConsumer) -> None:
-        """A call that still runs keeps its lock until it ends."""
-        threads = [call.on_thread for call in (*self._calls, *self._abandoned) if call.on_thread is not None and call.holds_thread]
-        for task in self._calls.values():
+    async def stop(self) -> None:
+        """Drain, wait for the calls unless they are stuck, and leave the group. If it is cancelled, so are the calls."""
+        try:
+            self.stop_taking()
+            while self._calls.tasks.keys() - self._calls.in_state[CallState.STUCK]:
+                await asyncio.wait(self._calls.tasks.values(), timeout=AHEAD_S)
+        finally:
+            self._caller.close()
+            if self.consumer is not None:
+                await self._leave_group(self.consumer)
+
+    async def _leave_group(self, consumer: ShareConsumer) -> None:
+        """A call that still runs keeps its lock, so a thread then waits for it and closes the consumer."""
+        tasks = self._calls.tasks
+        threads = [call.thread for call in self._calls.on_threads() if call.thread is not None]
+        for task in tasks.values():
             task.cancel()
-        if self._calls:
-            await asyncio.wait(self._calls.values(), timeout=CLEAN_UP_S)
+        if tasks:
+            await asyncio.wait(tasks.values(), timeout=CLEAN_UP_S)
 
         def close() -> None:
             futures.wait(threads)
-            while self._calls and self._loop.is_running():
+            while tasks and self._loop.is_running():
                 time.sleep(AHEAD_S)
             consumer.close()
 
-        if threads or self._calls:
+        if threads or tasks:
             threading.Thread(target=close, name="chronik-closing", daemon=True).start()
         else:
             await on_own_thread(close)
 
-    def _member_name(self) -> str:
-        return member_name(self.handler.name[:90] + mark_of(self._plan.limits.values()))
-
-    def _create_topic(self, client: Client, name: str) -> None:
-        create_topic(client, name)
-
-    @property
-    def _plan(self) -> GroupPlan:
-        return self.handler.group
-
     def _ensure_group(self, client: Client) -> None:
-        self._delivery_limit = ensure_group(self._plan, self.handler.topic, client)
+        self._delivery_limit = ensure_group(self.plan, self.handler.topic, client)
 
     def _prepare(self) -> None:
         try:
             with self.link.client(REQUEST_S) as client:
-                ensure_topic(client, self.handler.topic, self._create_topic)
+                ensure_topic(client, self.handler.topic, self.create_topic)
                 self._ensure_group(client)
         except (ClientError, OSError) as error:
             if not is_retriable(error):
@@ -242,40 +256,40 @@ class Worker:
 
     def _take_jobs(self) -> None:
         self._is_called = False
-        consumer = self._consumer
-        if consumer is None or self._is_stopping:
+        consumer = self.consumer
+        if consumer is None or self.state >= WorkerState.DRAINING:
             return
         if consumer.failure is not None:
             log.error("%s has stopped", self.handler.name, exc_info=consumer.failure)
             self.crash = consumer.failure
-            self._is_stopping = True
+            self.state = WorkerState.DRAINING
             return
         if self.timeouts.is_django_stuck(monotonic()):
             return
-        for _ in range(self._places - len(self._calls)):
+        for _ in range(self._places - len(self._calls.tasks)):
             job = consumer.take()
             if job is None:
                 break
-            call = Call(job)
+            call = self._calls.add(job)
             task = self._loop.create_task(self._work(consumer, call), context=self._context.copy())
             if not task.done():  # a loop can start tasks eagerly
-                self._calls[call] = task
+                self._calls.tasks[call] = task
             if self._timer is None:
                 self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, monotonic(), context=self._context)
 
     def _tick(self, consumer: ShareConsumer, set_s: float) -> None:
         """Runs while there are calls. It fits the prefetch, and enforces the timeout without a timer for each call. `set_s`: of its own timer."""
         now_s = monotonic()
-        for call in [call for call, task in self._calls.items() if task.done()]:  # cancelled before its first step
+        for call in [call for call, task in self._calls.tasks.items() if task.done()]:  # cancelled before its first step
             self._give_back(consumer, call)
-            del self._calls[call]
+            self._calls.advance(call, CallEvent.TASK_ENDED)
         recent = self.finished - self._finished_before
         self._finished_before = self.finished
-        self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, now_s) if recent or self._calls else None
+        self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, now_s) if recent or self._calls.tasks else None
         self.timeouts.excuse(now_s - set_s - AHEAD_S, now_s)
         self.timeouts.enforce(consumer, now_s)
-        usable_places = self._places - len(self.timeouts.stuck)
-        if not self._is_stopping:
+        usable_places = self._places - len(self._calls.in_state[CallState.STUCK])
+        if self.state is WorkerState.TAKING:
             consumer.limit(usable_places + min(recent, self._ahead_max))
 
     @property
@@ -289,7 +303,7 @@ class Worker:
     @property
     def is_blocked(self) -> bool:
         """Stuck calls have taken all places for good."""
-        return len(self.timeouts.stuck) >= self._places
+        return len(self._calls.in_state[CallState.STUCK]) >= self._places
 
     # One job
 
@@ -299,7 +313,8 @@ class Worker:
                 await self._attempt(consumer, call)
             except BaseException as error:
                 if self._is_interruption(call, error):
-                    self._is_stopping |= self._is_ending()  # or it could take the job again, and wait for it
+                    if self._is_ending():
+                        self.state = max(self.state, WorkerState.DRAINING)  # or it could take the job again, and wait for it
                     self._give_back(consumer, call)
                     raise
                 self._fail(consumer, call, error)
@@ -308,17 +323,16 @@ class Worker:
 
     def _is_interruption(self, call: Call, error: BaseException) -> bool:
         """Whether a stop has ended the call, and not its own failure."""
-        if isinstance(error, KeyboardInterrupt) or call.holds_thread:
+        if isinstance(error, KeyboardInterrupt) or call.thread_runs:
             return True
-        if not self._is_ending() or call.is_overdue:
+        if not self._is_ending() or call.state in TIMED_OUT_STATES:
             return False
-        return isinstance(error, GeneratorExit) or self._calls[call].cancelling() > 0
+        return isinstance(error, GeneratorExit) or self._calls.tasks[call].cancelling() > 0
 
     def _forget(self, call: Call) -> None:
         self.finished += 1
         self.call_seconds += max(monotonic() - call.began_s, 0.0)
-        self._calls.pop(call, None)
-        self.timeouts.stuck.discard(call)
+        self._calls.advance(call, CallEvent.TASK_ENDED)
         if not self._is_called:
             self._is_called = True
             self._loop.call_soon(self._take_jobs)
@@ -326,7 +340,7 @@ class Worker:
     async def _attempt(self, consumer: ShareConsumer, call: Call) -> None:
         handler = self.handler
         job = call.job
-        if job.record.headers and is_for_another_group(job.record, handler.group.name):
+        if not await self.wants(job):
             consumer.settle(job, Verdict.ACCEPT)
             return
         if job.delivery > handler.last_attempt and (job.ending != Ending.UNKNOWN or job.delivery > FREE_DELIVERIES):
@@ -334,18 +348,22 @@ class Worker:
         if not job.needs_begin:
             await self._call(consumer, call)
             return
-        is_suspect = consumer.is_suspect(job)
-        if is_suspect and not SUSPECTS_TURN.take(call, monotonic()):
+        if consumer.is_suspect(job) and not SUSPECTS_TURN.take(call, monotonic()):
             self.outcomes[Outcome.POSTPONED] += 1
             consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * SUSPECT_PAUSE_S), counts=False)
             return
         try:
-            await self._begin(consumer, job)
+            await self.begin(consumer, job)
             await self._call(consumer, call)
         finally:
             SUSPECTS_TURN.leave(call)
 
-    async def _begin(self, consumer: ShareConsumer, job: Job) -> None:
+    async def wants(self, job: Job) -> bool:
+        """Whether the job is for the handler. If not, it is accepted without a call."""
+        return not (job.record.headers and is_for_another_group(job.record, self.plan.name))
+
+    async def begin(self, consumer: ShareConsumer, job: Job) -> None:
+        """Let the leader know that a job begins, so that a crash counts as its attempt. Only a repeated delivery needs that."""
         await self._caller.on_thread(consumer.begin, job)
 
     async def _call(self, consumer: ShareConsumer, call: Call) -> None:
@@ -353,9 +371,9 @@ class Worker:
         job = call.job
         try:
             needs_registry = handler.values.needs_registry(job.record, self.link.schemas)
-            value = await self._decode_with_retries(job) if needs_registry else self._decode(job)
+            value = await self._decode_with_retries(job) if needs_registry else self.decode(job)
         except InvalidValueError as error:
-            self._settle(consumer, job, self._decide_invalid(job, error))
+            self.settle(consumer, job, self._decide_invalid(job, error))
             return
         record = None
         if self._caller.needs_record:
@@ -363,22 +381,21 @@ class Worker:
         call.began_s = monotonic()
         with tracing.processing(handler.topic, handler.group.name, job.source.number, job.record):
             await self._caller.call(call, value, record)
-        if call.is_stopped:  # a hook has swallowed that
-            raise asyncio.CancelledError
         self.outcomes[Outcome.DONE] += 1
         consumer.settle(job, Verdict.ACCEPT)
 
-    def _decode(self, job: Job) -> Any:
+    def decode(self, job: Job) -> Any:
+        """Return the value for the function. Raises InvalidValueError, or ClientError if the registry is away."""
         return self.handler.values.decode(job.record, job.source.number, self.link.schemas)
 
     async def _decode_with_retries(self, job: Job) -> Any:
         """A registry that is away is no fault of the record, and uses up none of its attempts. The jobs take turns in asking it."""
         while True:
             async with self._registry_turn:
-                if self._is_stopping:
+                if self.state >= WorkerState.DRAINING:
                     raise Retry(after=0)
                 try:
-                    value = await self._caller.on_thread(self._decode, job)
+                    value = await self._caller.on_thread(self.decode, job)
                 except ClientError as error:
                     await self._wait_for_registry(error)
                 else:
@@ -404,28 +421,30 @@ class Worker:
         return Decision(Outcome.POSTPONED, error, max(ROLLOUT_PAUSE_S, age_s / 10), reason_of(error))
 
     def _fail(self, consumer: ShareConsumer, call: Call, error: BaseException) -> None:
-        if call.is_overdue and isinstance(error, asyncio.CancelledError):  # in a hook
+        if call.state in TIMED_OUT_STATES and isinstance(error, asyncio.CancelledError):  # in a hook
             error = self.handler.timeout_error().with_traceback(error.__traceback__)
         self._caller.maybe_reconnect_django()
         context = copy_context() if call.context is None else call.context
         try:
             decision = context.run(decide, self.handler, call.job, error)
         except BaseException:  # the application's logging may fail, too
-            self._settle(consumer, call.job, Decision(Outcome.FAILED, error, self.handler.wait_s(call.job.delivery), reason_of(error)))
+            self.settle(consumer, call.job, Decision(Outcome.FAILED, error, self.handler.wait_s(call.job.delivery), reason_of(error)))
             raise
-        self._settle(consumer, call.job, decision)
+        self.settle(consumer, call.job, decision)
 
     def _give_back(self, consumer: ShareConsumer, call: Call) -> None:
-        delay_ms = round(1000 * (self._threads_end_in_s or 0))
-        reason = reason_of(self.handler.timeout_error()) if call.is_overdue else None
-        release = partial(consumer.settle, call.job, Verdict.RELEASE, reason=reason, delay_ms=delay_ms, counts=call.is_overdue)
-        if call.on_thread is not None and self._threads_end_in_s is None:
-            self._abandoned.append(call)
-            call.on_thread.add_done_callback(lambda _: release())
+        delay_ms = round(1000 * self._threads_end_in_s)
+        has_failed = call.state in TIMED_OUT_STATES
+        reason = reason_of(self.handler.timeout_error()) if has_failed else None
+        release = partial(consumer.settle, call.job, Verdict.RELEASE, reason=reason, delay_ms=delay_ms, counts=has_failed)
+        if call.thread is not None and self.state is not WorkerState.CANCELLING:
+            self._calls.advance(call, CallEvent.THREAD_LEFT_BEHIND)
+            call.thread.add_done_callback(lambda _: release())
         else:
             release()
 
-    def _settle(self, consumer: ShareConsumer, job: Job, decision: Decision) -> None:
+    def settle(self, consumer: ShareConsumer, job: Job, decision: Decision) -> None:
+        """Give the verdict on a job that has failed or is postponed."""
         self.outcomes[decision.outcome] += 1
         if decision.outcome == Outcome.DEAD:
             consumer.settle(job, Verdict.REJECT, reason=decision.reason)

@@ -25,12 +25,11 @@ from chronik._topics.errors import translated
 from chronik._topics.failures import Decision, Outcome
 from chronik._topics.handlers import Handler, handlers_of
 from chronik._topics.hooks import inside_lifespans
-from chronik._topics.provisioning import GroupPlan
 from chronik._topics.record import due_time
 from chronik._topics.running import working
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.workers import ScheduleWorker
-from chronik._topics.worker import Worker, on_own_thread
+from chronik._topics.worker import Worker, WorkerState, on_own_thread
 
 POLL_S = 0.02
 ATTEMPTS_IN_RUN = 50
@@ -84,35 +83,34 @@ class _TestWorker(Worker):
 
     def __init__(self, handler: Handler, failures: list[Decision], due_within_s: float) -> None:
         super().__init__(handler)
+        self.plan = handler.group._replace(limits=handler.group.limits._replace(rate=None))
         self.delays = _Delays(handler, due_within_s)
         self.postponed: dict[Job, Decision] = {}
         self._failures = failures
 
-    @property
-    def _plan(self) -> GroupPlan:
-        plan = self.handler.group
-        return plan._replace(limits=plan.limits._replace(rate=None))
+    async def prepare(self) -> None:
+        await super().prepare()
+        await on_own_thread(self._note_ends)
 
-    def _prepare(self) -> None:
-        super()._prepare()
+    def _note_ends(self) -> None:
         with translated(), self.link.client() as client:
             self.delays.note_ends(client)
 
     async def stop(self) -> None:
         for job, decision in self.postponed.items():
-            assert self._consumer is not None
-            super()._settle(self._consumer, job, decision._replace(wait_s=0))
+            assert self.consumer is not None
+            super().settle(self.consumer, job, decision._replace(wait_s=0))
         await super().stop()
 
-    def _settle(self, consumer: ShareConsumer, job: Job, decision: Decision) -> None:
+    def settle(self, consumer: ShareConsumer, job: Job, decision: Decision) -> None:
         self._failures.append(decision)
         is_last_in_run = self.handler.group.attempts is None and job.delivery % ATTEMPTS_IN_RUN == 0
         is_for_later = decision.outcome == Outcome.POSTPONED or (decision.outcome == Outcome.FAILED and is_last_in_run)
-        if is_for_later and not self._is_stopping:
+        if is_for_later and self.state is WorkerState.TAKING:
             self.postponed[job] = decision
             consumer.set_aside(job, counts=False)
         else:
-            super()._settle(consumer, job, decision._replace(wait_s=0))
+            super().settle(consumer, job, decision._replace(wait_s=0))
 
 
 class _TestScheduleWorker(_TestWorker, ScheduleWorker):

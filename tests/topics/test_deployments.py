@@ -34,11 +34,11 @@ class Job:
 def note(event, number):
     os.write(journal, json.dumps([event, number, os.getpid()]).encode() + b"\\n")
 
-async def announce(self, consumer, job, begin=worker.Worker._begin):
+async def announce(self, consumer, job, begin=worker.Worker.begin):
     note("announced", json.loads(job.record.value)["number"])
     await begin(self, consumer, job)
 
-worker.Worker._begin = announce
+worker.Worker.begin = announce
 
 @chronik.around_call
 def journaled(record):

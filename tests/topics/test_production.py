@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import chronik
 from benchmarks.ports import free_ports
-from chronik._topics import calling, command, handlers, hooks, suspects, timeouts, worker
+from chronik._topics import calling, calls, command, handlers, hooks, suspects, timeouts, worker
 from tests.conditions import WAIT_S
 from tests.topics.support import CHRONIK, reasons, started, wait_for_text
 
@@ -138,7 +138,7 @@ async def test_hooks_act_like_nested_with_blocks(seed):
             chronik.around_call(random_hook(number))
         caller = calling.Caller(handlers.declared[0], hooks.call_hooks, 1, bool)
         for fails in (False, True):
-            assert await observed(caller.call(calling.Call(None), fails, None)) == await observed(nested(fails))
+            assert await observed(caller.call(calls.Call(None), fails, None)) == await observed(nested(fails))
 
 
 def test_a_value_that_fails_for_ever_ends_the_run_and_keeps_its_place(kafka, monkeypatch):

@@ -7,19 +7,15 @@ from datetime import datetime
 
 from chronik._jobs.client.labels import member_name
 from chronik._jobs.dead_letters import RESENT_FOR
-from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.retries import Backoff
-from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import Job
-from chronik._kafka.sharing import Verdict
-from chronik._topics.calling import Call
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.states import state_of
 from chronik._topics.schedules.store import PREFIX, create_topic
 from chronik._topics.schedules.ticker import SOON_S, Ticker, mark_of
-from chronik._topics.worker import REQUEST_S, Worker
+from chronik._topics.worker import REQUEST_S, Worker, WorkerState
 
 
 def worker_for(handler: Handler) -> Worker:
@@ -29,26 +25,22 @@ def worker_for(handler: Handler) -> Worker:
 class ScheduleWorker(Worker):
     """Handles the runs of a schedule, but adds none. The test fixture uses it so."""
 
+    create_topic = staticmethod(create_topic)
+
     def description(self) -> str:
         handler = self.handler
         schedule = f"{handler.topic.removeprefix(PREFIX)} at {self.link.name}"
         return f"{handler.name} runs the schedule {schedule}: {rules[handler].text}, attempts {handler.group.attempts or 'unlimited'}"
 
-    def _create_topic(self, client: Client, name: str) -> None:
-        create_topic(client, name)
-
-    def _decode(self, job: Job) -> datetime:
-        due: datetime = super()._decode(job)
+    def decode(self, job: Job) -> datetime:
+        due: datetime = super().decode(job)
         return due.astimezone(rules[self.handler].zone)
 
-    async def _attempt(self, consumer: ShareConsumer, call: Call) -> None:
-        is_resent = RESENT_FOR in dict(call.job.record.headers)
-        if is_resent or await self._is_run(call.job):
-            await super()._attempt(consumer, call)
-        else:
-            consumer.settle(call.job, Verdict.ACCEPT)
+    async def wants(self, job: Job) -> bool:
+        is_resent = RESENT_FOR in dict(job.record.headers)
+        return await (super().wants(job) if is_resent else self.is_run(job))
 
-    async def _is_run(self, job: Job) -> bool:
+    async def is_run(self, job: Job) -> bool:
         state = state_of(job.record)
         if state is None:
             raise Reject("no schedule has written this record; to start a run, use the console")
@@ -62,7 +54,7 @@ class TickingWorker(ScheduleWorker):
         super().__init__(handler)
         rule = rules[handler]
         self._ticker = Ticker(handler.topic, rule)
-        self._member = member_name(handler.name[:80] + mark_of(rule.text))
+        self.member = member_name(handler.name[:80] + mark_of(rule.text))
 
     @property
     def failure(self) -> Exception | None:
@@ -78,21 +70,18 @@ class TickingWorker(ScheduleWorker):
 
     def start(self) -> None:
         super().start()
-        self._ticker.start(self.link.client(REQUEST_S), self._member)
+        self._ticker.start(self.link.client(REQUEST_S), self.member)
 
     def stop_taking(self) -> None:
         self._ticker.stop()
         super().stop_taking()
 
-    def _member_name(self) -> str:
-        return self._member
-
-    async def _is_run(self, job: Job) -> bool:
+    async def is_run(self, job: Job) -> bool:
         """A group that was deleted or reset gets the old runs again. All but the newest are known to be finished."""
-        if not await super()._is_run(job):
+        if not await super().is_run(job):
             return False
         while self._ticker.look is None:
-            if self._is_stopping:
+            if self.state >= WorkerState.DRAINING:
                 raise Retry(after=0)
             await asyncio.sleep(SOON_S)
         look = self._ticker.look
