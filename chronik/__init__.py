@@ -88,5 +88,5 @@ def __dir__() -> list[str]:
 
 
 def program() -> list[str]:
-    """Return the command line of this installation's `chronik-server`, for any working directory. Append the arguments."""
+    """Return the command line of this installation's server, for any working directory. Append a command for nodes, such as `start`."""
     return [sys.executable, "-P", str(Path(__file__).with_name("__main__.py"))]

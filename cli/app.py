@@ -1,4 +1,4 @@
-"""Commands and flags of `chronik-server`. Each command imports its implementation only when it runs."""
+"""The commands for nodes on this machine, and their flags. Each command imports its implementation only when it runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.certificates import commands as certificates
 
 if TYPE_CHECKING:
@@ -87,7 +86,7 @@ def _settings(config: str | None, flags: dict[str, Any], extra: Sequence[str] | 
 
 def _warn(settings: Settings) -> None:
     for warning in settings.warnings:
-        print(as_typed(f"warning: {warning}"), file=sys.stderr)
+        print(f"warning: {warning}", file=sys.stderr)
 
 
 def _path(typed: Path, flag: str) -> Path:

@@ -1,4 +1,4 @@
-"""`chronik-server compact PID VERSION`: compacts a log for the node that has started it (`broker.partition.cleaning.helper`)."""
+"""`python -m chronik compact PID VERSION`: compacts a log for the node that has started it (`broker.partition.cleaning.helper`)."""
 
 from __future__ import annotations
 

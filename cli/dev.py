@@ -22,7 +22,6 @@ import chronik
 from broker.io.container import this_container
 from broker.io.machine import lack_of_memory, memory_budget_bytes, memory_bytes, shared_budget_bytes
 from chronik import _processes as processes
-from chronik._command.hints import as_typed
 from cli.config import ConfigError, Settings
 from cli.config.keys import KEYS
 from cli.config.sources import take_environment
@@ -438,7 +437,7 @@ class DevCluster:
         if container is not None and hosts.admin != HOST:
             ports = [*(plan.kafka_port for plan in self._plans), self._plans[0].admin_port]
             yield "Clients on the host need these ports: docker run " + " ".join(f"-p {HOST}:{port}:{port}" for port in ports)
-            yield as_typed(f"For a link that logs you in to the console, run: {container.enter} chronik console")
+            yield f"For a link that logs you in to the console, run: {container.enter} chronik console"
             yield OPEN_IN_CONTAINER
         elif hosts.is_open:
             yield OPEN_PORTS.format(host=hosts.bound)

@@ -1,4 +1,4 @@
-"""Exit codes of `chronik-server`, their error messages, and the command to run next.
+"""Exit codes of the commands for nodes, their error messages, and the command to run next.
 
 An error that the user can cause or solve is printed as one line, without a traceback.
 """

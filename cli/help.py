@@ -1,12 +1,10 @@
-"""Fast `--help` of `chronik-server` and `kraft-ctl`."""
+"""Fast `--help` of the commands that Typer parses."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 import typer
-
-from chronik._command.hints import as_typed
 
 
 def help_text(app: typer.Typer, arguments: Sequence[str], name: str) -> str | None:
@@ -24,4 +22,4 @@ def help_text(app: typer.Typer, arguments: Sequence[str], name: str) -> str | No
         if inner is None:
             return None
         found, context = inner, typer.Context(inner, info_name=word, parent=context)
-    return as_typed(found.get_help(context))
+    return found.get_help(context)

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 
 from broker.io import interpreter
 from chronik import _processes as processes
-from chronik._command.hints import as_typed
 from cli.output import discard_output
 
 START_FLAGS = {
@@ -130,10 +129,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
         sys.exit(_run(with_default_command(others)))
     except ConfigError as error:
         for problem in error.problems:
-            print(as_typed(f"error: {problem}"), file=sys.stderr)
+            print(f"error: {problem}", file=sys.stderr)
         sys.exit(Exit.USAGE)
     except StartError as error:
-        print(as_typed(f"error: {error}"), file=sys.stderr)
+        print(f"error: {error}", file=sys.stderr)
         sys.exit(error.code)
     except PermissionError as error:
         print(f"error: {error.filename or 'a file'}: {error.strerror}; run this as the user of the node, or as root", file=sys.stderr)

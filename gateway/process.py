@@ -1,4 +1,4 @@
-"""`chronik-server gateway`: serves the live feed, console, schema registry, schema validation and REST proxy of a node.
+"""`python -m chronik gateway`: serves the live feed, console, schema registry, schema validation and REST proxy of a node.
 
 The node accepts the connections and passes them on (`admin_api.gateway`). So neither this work nor a crash can hold the node. A service is imported
 with its first connection. The process ends with the node.

@@ -17,7 +17,6 @@ from importlib import import_module
 from typing import Any, NoReturn
 
 from chronik import _extras
-from chronik._command.hints import as_typed
 from chronik._echoes import Echoes
 from chronik._topics.arguments import parse, without_reload
 from chronik._topics.errors import TopicError
@@ -232,7 +231,7 @@ async def _relaying(relay: Relay | None) -> AsyncIterator[list[asyncio.Future[An
 
 
 def _exit(code: int, error: Exception) -> NoReturn:
-    print(as_typed(f"error: {error}"), file=sys.stderr)
+    print(f"error: {error}", file=sys.stderr)
     sys.exit(code)
 
 

@@ -56,7 +56,7 @@ def setting_warnings(given: Mapping[str, str], kafka_setup: bool) -> Iterator[st
         yield f"{text} (docs/guides/acls.md)"
     if KEEP_DELETED in given:
         text = f"{KEEP_DELETED}: no effect in this configuration. It belongs to the cluster: set it with `chronik config set broker all`"
-        yield f"{text} (docs/reference/kraft-ctl.md)"
+        yield f"{text} (docs/reference/chronik.md)"
 
 
 def super_user_warnings(text: str) -> Iterator[str]:

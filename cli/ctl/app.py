@@ -1,4 +1,4 @@
-"""The commands of `kraft-ctl`, which is also installed as `chronikctl`."""
+"""The commands for a running cluster. `chronik`, `kraft-ctl` and `chronikctl` run them."""
 
 from __future__ import annotations
 

@@ -7,7 +7,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl import backup_parts
 from cli.ctl.backup_parts import Asking, source_of
 from cli.ctl.command import ADMIN_CHANGE, REGISTRY, Answer, Session, command, usage
@@ -116,9 +115,9 @@ def _restore_topic(asking: Asking, request: dict[str, Any], no_wait: bool) -> An
     task_id = started["task"]
     begun = f"task {task_id} restores {started['name']} from {source_of(started)}"
     if no_wait:
-        return Answer(started, [begun, *started["remarks"], as_typed(f"to follow it: chronik task wait {task_id}")])
+        return Answer(started, [begun, *started["remarks"], f"to follow it: chronik task wait {task_id}"])
     if sys.stderr.isatty():
-        print(as_typed(f"{begun}; to stop it: chronik task cancel {task_id}"), file=sys.stderr)
+        print(f"{begun}; to stop it: chronik task cancel {task_id}", file=sys.stderr)
     ended = follow(session, task_id)
     repeats_preview = ended.data["message"] == previewed_remarks
     text = [describe({**ended.data, "message": ""})] if repeats_preview else ended.text

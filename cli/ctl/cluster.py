@@ -8,7 +8,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl.command import ADMIN_READ, Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import cell, counted, table
 
@@ -65,11 +64,11 @@ def problem_lines(found: Mapping[str, Any]) -> list[str]:
     """The reasons of a bad health, each with what to do if the node says it."""
     if "problems" not in found:
         return [f"- {reason}" for reason in found.get("reasons", ())]
-    return [f"- {as_typed(one['reason'])}" + (f"\n  {as_typed(one['action'])}" if one.get("action") else "") for one in found["problems"]]
+    return [f"- {one['reason']}" + (f"\n  {one['action']}" if one.get("action") else "") for one in found["problems"]]
 
 
 def _notice_lines(found: Mapping[str, Any]) -> list[str]:
-    return [f"Notice: {as_typed(one['reason'])}" for one in found.get("notices", ())]
+    return [f"Notice: {one['reason']}" for one in found.get("notices", ())]
 
 
 def _code(found: Mapping[str, Any]) -> Exit:
@@ -118,7 +117,7 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
         f"Topics: {summary['topics']} with {counted(summary['partitions'], 'partition')}",
     ]
     for warning in redundancy.warnings(at_risk, [one["node_id"] for one in members]):
-        text += [f"Warning: {warning.text}", f"  {as_typed(warning.remedy)}"]
+        text += [f"Warning: {warning.text}", f"  {warning.remedy}"]
     if data["upgrade_finalized"] is False and (pending := admin.ask(upgrade.PATH)).status == 200:
         text += upgrade.summary(pending.data)
     return Answer(data, text, _code(found))
@@ -134,7 +133,7 @@ def nodes(session: Session) -> Answer:
     The lag is that of the metadata, in entries.
     """
     rows = [{**one, "health": _member_health(one)} for one in session.admin().get("/admin/cluster/members")]
-    return Answer(rows, [*table(rows, NODES), *(f"node {one['node_id']}: {as_typed(one['reason'])}" for one in rows if one.get("reason"))])
+    return Answer(rows, [*table(rows, NODES), *(f"node {one['node_id']}: {one['reason']}" for one in rows if one.get("reason"))])
 
 
 def term(session: Session) -> Answer:

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from chronik._values.address import LOCAL_ADMIN as LOCAL_ADMIN
 from chronik._values.address import LOCAL_CLUSTER as LOCAL_CLUSTER
 from chronik._values.text import bare
@@ -316,7 +315,7 @@ def execute(function: Callable[[], Answer | None], output_format: str) -> int:
         known = explain(error)
         if known is None:
             raise
-        print(shown(as_typed(f"error: {known}"), sys.stderr), file=sys.stderr)
+        print(shown(f"error: {known}", sys.stderr), file=sys.stderr)
         return known.code
 
 

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl.command import ADMIN_ACCESS, Answer, CommandError, Exit, Session, command
 from cli.ctl.findings import OK, PROBLEM, WARNING, Finding
 from cli.ctl.quantiles import percentiles
@@ -58,7 +57,7 @@ def doctor(
         findings += _machine(info, is_here)
     findings.sort(key=lambda one: (PROBLEM, WARNING, OK).index(one.level))
     problems = sum(one.level == PROBLEM for one in findings)
-    text = [as_typed(line) for one in findings for line in _lines(one)]
+    text = [line for one in findings for line in _lines(one)]
     text += ["", f"{problems} problems" if problems != 1 else "1 problem"]
     data = {"problems": problems, "findings": [one._asdict() for one in findings]}
     return Answer(data, text, Exit.FAILED if problems else Exit.OK)

@@ -1,4 +1,4 @@
-"""Exit codes of `kraft-ctl`, and the errors that lead to them."""
+"""Exit codes of the commands for a running cluster, and the errors that lead to them."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import IntEnum
-
-from chronik._command.hints import as_typed
 
 
 class Exit(IntEnum):
@@ -36,7 +34,7 @@ def usage(text: str) -> CommandError:
 
 def warn(text: str) -> None:
     """For input that is valid, but probably not what was meant."""
-    print(as_typed(f"warning: {text}"), file=sys.stderr)
+    print(f"warning: {text}", file=sys.stderr)
 
 
 @contextmanager

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, NamedTuple
 
-from chronik._command.hints import as_typed
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
@@ -213,4 +212,4 @@ class _Runner:
 
 
 def _warn(text: str) -> None:
-    print(shown(as_typed(f"warning: {text}"), sys.stderr), file=sys.stderr, flush=True)
+    print(shown(f"warning: {text}", sys.stderr), file=sys.stderr, flush=True)

@@ -7,7 +7,6 @@ import time
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from chronik._command.hints import as_typed
 from chronik._formats.json_jobs import job_to_json
 from chronik._jobs.client.listing import STATES, JobRow, JobRows, name_of
 from chronik._jobs.reports import JobFacts, JobSummary
@@ -46,7 +45,7 @@ def summary(found: JobSummary, paused_topics: list[str] | None) -> Answer:
         columns: dict[str, str] = {state: state.upper() for state in STATES if any(state in row for row in rows)}
         text += ["", *table(rows, columns | {"example": "EXCEPTION, WITH ONE OF ITS MESSAGES"})]
         arguments = shlex.join([found.group, "--exception", found.failures[0].exception]).translate(ONE_LINE)
-        text += ["", f"{as_typed('To list them: chronik jobs')} {arguments}"]
+        text += ["", f"To list them: chronik jobs {arguments}"]
     return unless_hidden(Answer(asdict(found) | {"paused_topics": paused_topics}, text), found.hidden)
 
 

@@ -9,7 +9,6 @@ from urllib.parse import quote
 
 import typer
 
-from chronik._command.hints import as_typed
 from chronik._jobs.obstacles import CHOSEN_OBSTACLES
 from cli.ctl.command import ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import counted, table
@@ -107,18 +106,18 @@ def waiting_lines(group: Mapping[str, Any]) -> list[str]:
         if one["reason"] == "long_running":
             state = f"running in {one['topic']}, the oldest at offset {one['offset']} of partition {one['partition']}"
         advice = QUEUE_REASONS.get(one["reason"], "see docs/operations/queues.md")
-        lines.append(f"{jobs} {state} ({one['reason']}): {as_typed(advice)}")
+        lines.append(f"{jobs} {state} ({one['reason']}): {advice}")
     named = {one["topic"] for one in group.get("waiting", ()) if one["reason"] == "paused"}
-    lines += [f"topic {topic}: {as_typed(QUEUE_REASONS['paused'])}" for topic in group.get("paused_topics", ()) if topic not in named]
+    lines += [f"topic {topic}: {QUEUE_REASONS['paused']}" for topic in group.get("paused_topics", ()) if topic not in named]
     return lines + _failure_lines(group)
 
 
 def _failure_lines(group: Mapping[str, Any]) -> list[str]:
-    jobs = f"{as_typed('chronik jobs')} {shlex.quote(group.get('group', ''))}"
+    jobs = f"chronik jobs {shlex.quote(group.get('group', ''))}"
     lines = [f"the jobs of {topic} only fail; see {jobs} --retrying" for topic in group.get("failing_topics", ())]
     if group.get("open_letters"):
         lines.append(f"{counted(group['open_letters'], 'open dead letter')} to resend or discard; see {jobs} --dead")
-    return lines + [f"{one['reason']} ({one['code']}): {as_typed(one['action'])}" for one in group.get("problems", ())]
+    return lines + [f"{one['reason']} ({one['code']}): {one['action']}" for one in group.get("problems", ())]
 
 
 def of_group(session: Session, name: str, cluster_id: str | None) -> Mapping[str, Any] | None:

@@ -13,7 +13,6 @@ import msgspec
 from broker.metadata.mirrors import NOTHING_SELECTED, SourceAccess, selects
 from broker.mirror.topic_patterns import as_meant, notes_on
 from chronik._base.address import join_address
-from chronik._command.hints import as_typed
 from chronik._kafka.security.client_properties import read_access
 from chronik._values.address import read_addresses
 from chronik._values.duration import read_duration_ms
@@ -72,7 +71,7 @@ def created(found: Json) -> Answer:
         *table(rows, {"topic": "TOPIC", "partitions": "PARTITIONS", "replicas": "REPLICAS", "size": "SIZE"}),
         f"{', '.join(counts)}; size: {_size(found['size_bytes'])}, disk needed: {_size(found['disk_bytes'])}, free: {_size(found['free_bytes'])}",
         *_marked("note", found["notes"]),
-        as_typed(f"created mirror {name}; see chronik mirror status {name}") if found["created"] else "nothing was changed",
+        f"created mirror {name}; see chronik mirror status {name}" if found["created"] else "nothing was changed",
     ]
     return Answer(found, lines)
 

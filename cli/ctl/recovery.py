@@ -7,7 +7,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl.cluster import problem_lines
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import counted
@@ -88,7 +87,7 @@ def clear_pending_requests(session: Session) -> Answer:
     node, waiting = admin.get("/admin/node/info")["node_id"], int(admin.metrics()["chronik_requests_in_flight"][""])
     text = [f"{counted(waiting, 'request')} on node {node}. Each ends by itself, at the latest at its timeout."]
     if waiting:
-        text.append(as_typed(f"To answer waiting producers at once, move the leaderships away: chronik transfer-leadership --from {node}"))
+        text.append(f"To answer waiting producers at once, move the leaderships away: chronik transfer-leadership --from {node}")
     return Answer({"node_id": node, "requests": waiting}, text)
 
 

@@ -7,7 +7,6 @@ from urllib.parse import urlencode
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.membership import YesFlag
 from cli.ctl.output import table
@@ -113,4 +112,4 @@ def take_over(session: Session, yes: YesFlag = False) -> Answer:
     url = session.admin().get(PATH)["url"] or "remote.url"
     session.confirm(f"Take over {url}? What another copy of this cluster has written there will be deleted when its backups expire.", yes)
     found = session.admin().post(f"{PATH}/take-over", {})
-    return Answer(found, [as_typed(f"This cluster owns {found['url']}. Check its tiered records with: chronik remote verify")])
+    return Answer(found, [f"This cluster owns {found['url']}. Check its tiered records with: chronik remote verify"])

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl.command import REGISTRY, Answer, Exit, Session, command, usage
 from cli.ctl.exits import reading
 from cli.ctl.output import counted, table
@@ -53,7 +52,7 @@ def list_schemas(
         found = [registry.ask("GET", "subjects", subject, "versions", number, deleted=deleted) for number in numbers]
     rows = [{name: one.get(name) for name in COLUMNS} | {"type": one.get("schemaType", "AVRO"), "deleted": bool(one.get("deleted"))} for one in found]
     columns = COLUMNS | {"deleted": "DELETED"} if deleted else COLUMNS
-    return Answer(rows, table(rows, columns) if rows else [as_typed("no schemas; `chronik schema register SUBJECT FILE` adds one")])
+    return Answer(rows, table(rows, columns) if rows else ["no schemas; `chronik schema register SUBJECT FILE` adds one"])
 
 
 @command(app, "get", REGISTRY)

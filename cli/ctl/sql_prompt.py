@@ -9,7 +9,6 @@ from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 
-from chronik._command.hints import as_typed
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError
 from chronik._sql.names import is_complete
@@ -38,7 +37,7 @@ def prompt(engine: Engine, output_format: str, window: Callable[[], Window]) -> 
                 engine.resume()
                 print(file=sys.stderr)
             except CommandError as error:
-                print(shown(as_typed(f"error: {error}"), sys.stderr), file=sys.stderr)
+                print(shown(f"error: {error}", sys.stderr), file=sys.stderr)
 
 
 def _read_statement() -> str | None:

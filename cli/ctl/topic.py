@@ -6,7 +6,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from chronik._values.size import size_text
 from cli.ctl import complete
 from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, Session, command, pairs, usage
@@ -102,7 +101,7 @@ def create(
     with session.kafka() as client:
         row = topics.create(client, name, partitions or -1, replicas or -1, settings)
         for warning in redundancy.warnings([name] if row["replicas"] < SAFE_REPLICAS else [], client.brokers):
-            typer.echo(f"warning: {warning.text}; {as_typed(warning.remedy)}", err=True)
+            typer.echo(f"warning: {warning.text}; {warning.remedy}", err=True)
     return Answer(row, [f"created topic {name}: {counted(row['partitions'], 'partition')}, {counted(row['replicas'], 'replica')}"])
 
 
@@ -189,5 +188,5 @@ def undelete(
     lines = [f"restored topic {name}: {counted(row['partitions'], 'partition')}"]
     if away := row.get("without_leader"):
         text = f"partitions {', '.join(map(str, away))} have no leader yet, because most of their replicas are away or lost"
-        lines.append(as_typed(f"{text}; `chronik health` names the nodes to start"))
+        lines.append(f"{text}; `chronik health` names the nodes to start")
     return Answer(row, lines)

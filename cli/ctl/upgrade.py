@@ -8,7 +8,6 @@ from typing import Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.membership import YesFlag
 from cli.ctl.output import table
@@ -49,7 +48,7 @@ def summary(found: Mapping[str, Any]) -> list[str]:
     if found["finalized"]:
         return [f"The cluster is finalized: all features work, and its nodes need {needed}."]
     obstacles = ", ".join(found["obstacles"])
-    step = f"Finalize needs {needed} on all nodes: {obstacles}" if obstacles else as_typed("To finish it: chronik upgrade finalize")
+    step = f"Finalize needs {needed} on all nodes: {obstacles}" if obstacles else "To finish it: chronik upgrade finalize"
     return [f"The upgrade is not finalized: some features wait, and nodes can go back to {found['can_go_back_to']}.", f"  {step}"]
 
 

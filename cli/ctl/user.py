@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 import typer
 
-from chronik._command.hints import as_typed
 from cli.ctl.command import ADMIN_CHANGE, Answer, Session, command, usage
 from cli.ctl.exits import reading, warn
 from cli.ctl.output import table
@@ -26,7 +25,7 @@ def list_users(session: Session) -> Answer:
     """List all users."""
     rows = session.admin().get("/admin/users")
     shown = [{**row, "mechanisms": ", ".join([*row["mechanisms"], "PLAIN"])} for row in rows]
-    return Answer(rows, table(shown, USERS) if rows else [as_typed("no users; `chronik user create NAME` makes one")])
+    return Answer(rows, table(shown, USERS) if rows else ["no users; `chronik user create NAME` makes one"])
 
 
 @command(app, "create", ADMIN_CHANGE)

@@ -1,4 +1,4 @@
-"""Helper process between a test run and its nodes: `chronik-server testing`, started by `chronik.testing` only.
+"""Helper process between a test run and its nodes: `python -m chronik testing`, started by `chronik.testing` only.
 
 It reads one JSON request per line from its standard input, a pipe, and responds in order. When the test process ends, even by SIGKILL, it removes
 all processes and files that it has created. It detects that end by the call `exit`, when the pipe is closed, or when its parent process changes.

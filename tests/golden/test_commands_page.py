@@ -81,10 +81,10 @@ def argparse_sections(name, capsys):
 def test_the_page_of_commands_is_up_to_date(pytestconfig, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "1000")
     monkeypatch.setenv("PYTHON_COLORS", "0")
-    blocks = ["## chronik", *argparse_sections("run", capsys), *argparse_sections("outbox", capsys)]
-    for app in (server, ctl):
+    blocks = ["## For applications", *argparse_sections("run", capsys), *argparse_sections("outbox", capsys)]
+    for title, app in (("For nodes on this machine", server), ("For a running cluster", ctl)):
         first_with = {}
-        blocks.append(f"## {app.info.name}")
+        blocks.append(f"## {title}")
         for name, command in commands(typer.main.get_command(app), ""):
             blocks += section(name.strip(), command, first_with)
     text = PAGE.read_text().partition(MARKER)[0] + MARKER + "".join(f"\n{block}\n" for block in blocks if block)

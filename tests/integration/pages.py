@@ -83,8 +83,7 @@ class Runner:
         self._wrong: list[str] = []
         self._programs = folder / "bin"
         self._programs.mkdir()
-        for name in ("chronik", "kraft-ctl", "chronik-server"):
-            self._program(name, f'exec {shlex.join(forks.command(name))} "$@"')
+        self._program("chronik", f'exec {shlex.join(forks.command("chronik"))} "$@"')
         self._program("journalctl", 'exec grep -v CHRONIK_TEST_FAULTS "$NODE_LOG"')
 
     def _program(self, name: str, text: str) -> None:

@@ -58,7 +58,7 @@ class Machine:
         if words[0] in ("useradd", "systemctl"):
             self.recorded.append(words)
             return ""
-        assert words[0] in ("install", "ln", "chronik", "chronik-server", "kraft-ctl"), f"no stand-in for: {line}"
+        assert words[0] in ("install", "ln", "chronik"), f"no stand-in for: {line}"
         return self._execute(*words, codes=codes)
 
     def install(self, environment: Path) -> None:

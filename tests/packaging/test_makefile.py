@@ -97,5 +97,5 @@ def test_the_cluster_is_installed_with_uv_or_else_with_pip(tmp_path, installer):
     subprocess.run(["make", ".venv/.installed-cluster", *failing_uv], cwd=tmp_path, check=True)
     (record,) = tmp_path.glob(".venv/lib/*/site-packages/chronik-*.dist-info/INSTALLER")
     assert record.read_text().strip() == installer
-    for command in ("chronik-server", "pip"):  # the README goes on with pip
+    for command in ("chronik", "pip"):  # the README goes on with pip
         subprocess.run([tmp_path / ".venv/bin" / command, "--version"], check=True)

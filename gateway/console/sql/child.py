@@ -1,4 +1,4 @@
-"""`chronik-server console-query`: runs one SELECT of the console, with the data that the gateway serves over its link.
+"""`python -m chronik console-query`: runs one SELECT of the console, with the data that the gateway serves over its link.
 
 It confines itself before DuckDB sees the query. After that it can import nothing, so `_load_libraries` must load all that a query may need.
 DuckDB's own settings are a second guard, and the only one on a system without the sandbox.

@@ -11,7 +11,6 @@ import typer
 import chronik
 from chronik._command import __main__ as entry
 from chronik._command import catalog
-from chronik._command.hints import as_typed
 from chronik._packages import CHECKOUT
 from cli.app import app as server_app
 from cli.ctl.app import COMMON_FLAGS
@@ -123,14 +122,6 @@ def test_usage_and_hints_name_chronik(run, line, text):
     output = run(line)
     assert text in output
     assert "kraft-ctl" not in output and "chronik-server" not in output
-
-
-def test_hints_keep_other_names_and_paths(monkeypatch):
-    kept = "docs/kraft-ctl.md, /opt/kraft-ctl lag, client kraft-ctl is slow"
-    monkeypatch.setattr(sys, "argv", ["/bin/chronik"])
-    assert as_typed(f"chronik-server dev, {kept}") == f"chronik dev, {kept}"
-    monkeypatch.setattr(sys, "argv", ["/bin/kraft-ctl"])
-    assert as_typed("see kraft-ctl lag") == "see kraft-ctl lag"
 
 
 def test_the_shell_completes_all_commands(run):

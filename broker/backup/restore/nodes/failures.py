@@ -6,7 +6,7 @@ from enum import IntEnum
 
 
 class Cause(IntEnum):
-    """The kind of a failure. The numbers are sent between nodes, and are exit codes of `chronik-server`."""
+    """The kind of a failure. The numbers are sent between nodes, and are exit codes of `chronik start`."""
 
     UNEXPECTED = 1
     USAGE = 2

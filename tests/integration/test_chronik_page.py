@@ -1,9 +1,11 @@
-"""Runs every command of docs/reference/kraft-ctl.md and then of kraft_ctl_outputs.md on a real cluster of four nodes."""
+"""Runs every command of docs/reference/chronik.md and then of command_outputs.md on a real cluster of four nodes."""
 
 from __future__ import annotations
 
 import json
+import re
 import subprocess
+import sys
 from pathlib import Path
 from threading import Event, Thread
 
@@ -84,6 +86,17 @@ def test_every_command_of_the_page_prints_what_the_page_shows(tmp_path: Path, re
         }
         rewrite = request.config.getoption("--rewrite-golden", default=False)
         reader = runner(cluster, tmp_path, scenes, rewrite, installed=False)
-        reader.run(ROOT / "docs" / "reference" / "kraft-ctl.md")
-        reader.run(Path(__file__).with_name("kraft_ctl_outputs.md"))
+        reader.run(ROOT / "docs" / "reference" / "chronik.md")
+        reader.run(Path(__file__).with_name("command_outputs.md"))
         assert cluster.surprises() == []
+
+
+@pytest.mark.slow
+def test_the_older_program_prints_the_same_as_chronik(tmp_path: Path) -> None:
+    page = (ROOT / "docs" / "reference" / "older-programs.md").read_text()
+    lines = [line.split() for line in re.findall(r"^chronik.* wal-dump .*", page, re.MULTILINE)]
+    with ProcessCluster(tmp_path / "chronik-dev", 1) as cluster:
+        ctl(cluster, "topic create orders")
+    scripts = Path(sys.executable).parent
+    older, current = (subprocess.check_output([scripts / name, *words], cwd=tmp_path, text=True) for name, *words in lines)
+    assert older == current and len(older.splitlines()) > 3
