@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import ssl
 
 from broker.config import KeyStores, TlsConfig
+from chronik._base import tls
 from chronik._base.pem import find_mistake, read_pem
 from chronik._kafka.errors import TlsError
 from chronik._kafka.security.key_stores import certificates_in, read_store, use_key, use_trust, with_lines
@@ -13,14 +13,7 @@ from chronik._kafka.security.key_stores import certificates_in, read_store, use_
 
 def file_versions(config: TlsConfig) -> list[tuple[int, ...]]:
     """What changes when the certificate, its key or the authorities are replaced."""
-    found: list[tuple[int, ...]] = []
-    for path in filter(None, (config.cert_file, config.key_file, config.ca_file)):
-        try:
-            state = os.stat(path)
-            found.append((state.st_mtime_ns, state.st_ctime_ns, state.st_ino, state.st_size))
-        except OSError:
-            found.append(())
-    return found
+    return tls.file_versions(filter(None, (config.cert_file, config.key_file, config.ca_file)))
 
 
 def load_files(context: ssl.SSLContext, config: TlsConfig) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -23,6 +23,18 @@ def tls_context(*, server: bool = False, ca_file: str | None = None) -> ssl.SSLC
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH if server else ssl.Purpose.SERVER_AUTH, cafile=ca_file)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
+
+
+def file_versions(paths: Iterable[str]) -> list[tuple[int, ...]]:
+    """Return a value that changes when one of the files is replaced."""
+    found: list[tuple[int, ...]] = []
+    for path in paths:
+        try:
+            state = os.stat(path)
+            found.append((state.st_mtime_ns, state.st_ctime_ns, state.st_ino, state.st_size))
+        except OSError:
+            found.append(())
+    return found
 
 
 @contextmanager

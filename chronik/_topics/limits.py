@@ -1,6 +1,6 @@
 """The limits that a handler declares for its topic, and how they become settings of its group (docs/adr/0144).
 
-When versions of a service differ in them, the process that has started last declares them. They hold while the group has a member with these limits.
+`rollouts.py` says whose limits hold when versions of a service differ in them.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from typing import NamedTuple
-from zlib import crc32
 
 from chronik._jobs.client.group_setup import GroupSetup
 from chronik._jobs.limits import (
@@ -23,14 +22,12 @@ from chronik._jobs.limits import (
     read_entries,
     read_rate,
 )
-from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
+from chronik._kafka.client.retries import WarnOnce
+from chronik._topics.rollouts import is_claimed, limits_mark, members_of
 
 log = logging.getLogger("chronik")
-
-MARK = "~"
-"""In the name of a member, it is followed by a hash of its limits."""
 
 
 class Limits(NamedTuple):
@@ -78,15 +75,10 @@ def declare_limits(group: GroupSetup, topic: str, limits: Limits) -> None:
             log.warning(text, group.name, name, chosen, topic, value, f"chronik config unset group {group.name} {name}")
 
 
-def mark_of(values: Mapping[str, str | None]) -> str:
-    """Return the part of a member's name that shows its limits; "" if it has none."""
-    return f"{MARK}{crc32(repr(list(values.values())).encode()):08x}" if any(values.values()) else ""
-
-
 class LimitsWatch:
     """Declares a handler's limits again when the processes that have declared others are gone, as after a canary or a rollback.
 
-    `member`: the name of the handler in its group. `_reported`: the mark of the other limits that it has warned of.
+    `member` is the name of the handler in its group.
     """
 
     def __init__(self, group: str, topic: str, limits: Limits, member: str) -> None:
@@ -94,37 +86,33 @@ class LimitsWatch:
         self._topic = topic
         self._limits = limits
         self._member = member
-        self._reported: str | None = None
+        self._warnings = WarnOnce()
 
     def __call__(self, client: Client, settings: Mapping[str, str]) -> None:
         """`settings`: those that the group has. Raises ClientError."""
         declared = {name: self._declared(settings.get(name + DECLARED, "")) for name in self._limits.values()}
         if declared == self._limits.values():
-            self._reported = None
+            self._warnings.report()
             return
         try:
-            self._contend(client, mark_of(declared))
+            self._maybe_declare(client, limits_mark(declared))
         except RefusedError as error:
             if error.code not in DENIED:
                 raise
-            self._warn_once(mark_of(declared), str(error))
+            self._warn(str(error))
 
     def _declared(self, setting: str) -> str | None:
         values = [entry.value for entry in read_entries(setting) if entry.topic == self._topic]
         return values[-1] if values else None
 
-    def _contend(self, client: Client, mark: str) -> None:
-        found = describe_members(client, self._group)
-        members = found["members"] if found else ()
-        readers = [one["member"] for one in members if any(place["topic"] == self._topic for place in one["assignment"])]
-        if self._member not in readers:
+    def _maybe_declare(self, client: Client, mark: str) -> None:
+        members = members_of(client, self._group, self._topic)
+        if self._member not in members:
             return  # it has yet to join, or is stopping
-        if any(mark in name if mark else MARK not in name for name in readers):
-            self._warn_once(mark, "they hold while the process that has declared them runs")
+        if is_claimed(mark, members):
+            self._warn("they hold while the process that has declared them runs")
         else:
             declare_limits(GroupSetup(client, self._group), self._topic, self._limits)
 
-    def _warn_once(self, mark: str, reason: str) -> None:
-        if mark != self._reported:
-            self._reported = mark
-            log.warning("Group %s has other limits for topic %s than this handler declares: %s", self._group, self._topic, reason)
+    def _warn(self, reason: str) -> None:
+        self._warnings.report(f"Group {self._group} has other limits for topic {self._topic} than this handler declares: {reason}")

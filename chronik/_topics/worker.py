@@ -35,10 +35,11 @@ from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError,
 from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, report
 from chronik._topics.handlers import Handler
 from chronik._topics.hooks import Hook, call_hooks
-from chronik._topics.limits import LimitsWatch, mark_of
+from chronik._topics.limits import LimitsWatch
 from chronik._topics.link import link_to
 from chronik._topics.provisioning import create_topic, ensure_group
 from chronik._topics.record import received
+from chronik._topics.rollouts import limits_mark
 from chronik._topics.suspects import SUSPECTS_TURN
 from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
 from chronik._topics.values import UnknownKindError
@@ -129,7 +130,7 @@ class Worker:
     @cached_property
     def member(self) -> str:
         """Its name in the group, which shows the other members its limits."""
-        return member_name(self.handler.name[:90] + mark_of(self.plan.limits.values()))
+        return member_name(self.handler.name[:90] + limits_mark(self.plan.limits.values()))
 
     @property
     def failure(self) -> Exception | None:

@@ -8,6 +8,7 @@ import pytest
 
 import chronik
 from chronik._jobs.client.provisioning import ensure_topic
+from chronik._topics import rollouts
 from chronik._topics.schedules import ticker
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.states import with_manual_run
@@ -51,7 +52,7 @@ class Process:
         self.period_s = period_s
         self.has_ruled = False
         self.ticker = ticker.Ticker(QUEUE, rule)
-        self.member = f"host:{number}:report{ticker.mark_of(rule.text)}:random"
+        self.member = f"host:{number}:report{rollouts.rule_mark(rule.text)}:random"
 
 
 class SlowStore(Store):
@@ -79,7 +80,7 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
     dues = []
     report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
     processes = [Process(5, number) for number in range(3)]
-    monkeypatch.setattr(ticker, "describe_members", lambda *_: {"members": [{"member": one.member} for one in processes]})
+    monkeypatch.setattr(rollouts, "describe_members", lambda *_: {"members": [{"member": one.member} for one in processes]})
     writes = []
     records = 0
     stale = 0

@@ -11,12 +11,11 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import NamedTuple
 
-from chronik._clock import monotonic
 from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.client.records import JobRecords
-from chronik._jobs.client.requests import Targets, ask, check_action, portions, send_action
+from chronik._jobs.client.requests import Targets, ask, ask_all, check_action, portions, send_action
 from chronik._jobs.client.resending import Resender, Resent, originals
-from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, joined
+from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, fill_page, joined
 from chronik._jobs.dead_letters import COUNT_HEADER, Origin, has_content, origin_of, reason_of, unmarked
 from chronik._jobs.queries import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception
 from chronik._kafka.client.connection.client import Client
@@ -80,29 +79,26 @@ class LetterList:
 
     def page(self, size: int, start: Place = BEGINNING, seconds: float = inf) -> LetterPage:
         """Return up to `size` letters from `start` on. After `seconds` it returns what it has."""
-        until_s = monotonic() + seconds
-        letters: list[Letter] = []
-        for tp, answer in self._answers(start):
-            for records, reached in _read(self._client, tp, answer):
-                letters += self._matches(tp, records)
-                if len(letters) > size:
-                    return LetterPage(letters[:size], letters[size].place)
-                if monotonic() >= until_s:
-                    return LetterPage(letters, Place(*tp, reached))
-        return LetterPage(letters, None)
+        return LetterPage(*fill_page(self._search(start), lambda letter: letter.place, size, seconds))
 
     def targets(self) -> list[Targets]:
         """Return all letters, for `resend` and `discard`. So an action changes only what was counted."""
         found = (Targets(tp[0], answer.topic_id, tp[1], joined(self._offsets(tp, answer))) for tp, answer in self._answers(BEGINNING))
         return [one for one in found if one.offsets]
 
+    def _search(self, start: Place) -> Iterator[tuple[list[Letter], Place]]:
+        for tp, answer in self._answers(start):
+            for records, reached in _read(self._client, tp, answer):
+                yield self._matches(tp, records), Place(*tp, reached)
+
     def _answers(self, start: Place, spans_max: int = SPANS_MAX) -> Iterator[tuple[TopicPartition, JobAnswer]]:
         offset = self._places.offset
         try:
             for tp in self._partitions(start):
                 first = max(start.offset if tp == start[:2] else 0, offset or 0)
-                offsets = range(first, END if offset is None else offset + 1)
-                for answer in _answers(self._client, self._group, tp, offsets, self._wanted.exception, spans_max):
+                stop = END if offset is None else offset + 1
+                query = JobQuery(*tp, first, stop, exception=self._wanted.exception, spans_max=spans_max, letters=True)
+                for answer in ask_all(self._client, self._group, query):
                     yield tp, answer
         except RefusedError as error:
             if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or self._places.topic is not None:
@@ -197,24 +193,11 @@ def has_states(client: Client, group: str) -> bool:
     return True
 
 
-def _answers(
-    client: Client, group: str, tp: TopicPartition, offsets: range, exception: str | None = None, spans_max: int = SPANS_MAX
-) -> Iterator[JobAnswer]:
-    first = offsets.start
-    while first < offsets.stop:
-        answer = ask(client, group, JobQuery(*tp, first, offsets.stop, exception=exception, spans_max=spans_max, letters=True))
-        yield answer
-        first = answer.next_offset
-
-
 def _read(client: Client, tp: TopicPartition, answer: JobAnswer) -> Iterator[tuple[list[Record], int]]:
     """Yield the letters of each batch, and the offset after them."""
     records = JobRecords(client, tp, answer)
     for span in answer.spans:
-        offset = span.first
-        while offset < span.stop:
-            batch, offset = records.read(offset, span.stop)
-            yield batch, offset
+        yield from records.read(span)
 
 
 def _still_open(client: Client, group: str, target: Targets) -> Iterator[list[Record]]:
@@ -235,7 +218,7 @@ def _still_open(client: Client, group: str, target: Targets) -> Iterator[list[Re
 def _open_among(client: Client, group: str, target: Targets) -> Iterator[Record]:
     tp = target.topic, target.partition
     wanted = {offset for span in target.offsets for offset in span}
-    for answer in _answers(client, group, tp, range(min(wanted), max(wanted) + 1)):
+    for answer in ask_all(client, group, JobQuery(*tp, min(wanted), max(wanted) + 1, letters=True)):
         if answer.topic_id != target.topic_id:
             raise RefusedError(f"letters in {target.topic}", ErrorCode.UNKNOWN_TOPIC_ID, "the topic was created again; list its letters again")
         for records, _ in _read(client, tp, answer):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Iterator
 from operator import attrgetter
 
 from chronik._clock import monotonic
-from chronik._jobs.queries import END, JobAnswer
+from chronik._jobs.queries import END, JobAnswer, JobSpan
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import FetchOptions
 from chronik._kafka.client.consuming.fetcher import Fetcher
@@ -36,16 +37,19 @@ class JobRecords:
         self._records: list[Record] = []
         self._stop = 0
 
-    def read(self, first: int, stop: int) -> tuple[list[Record], int]:
-        """Return those of the records that are in the next batch, and the offset at which to go on."""
-        while self._stop <= first:
-            if not self._batches:
-                self._fetch(first)
-            self._stop, batch = self._batches.popleft()
-            self._records = [] if batch is None or self._stop <= first else _parsed(batch, range(first, self._stop))
-        low = bisect_left(self._records, first, key=_OFFSET)
-        high = bisect_left(self._records, stop, key=_OFFSET)
-        return self._records[low:high], min(self._stop, stop)
+    def read(self, span: JobSpan) -> Iterator[tuple[list[Record], int]]:
+        """Yield the span's records batch by batch, each time with the offset at which to go on."""
+        first = span.first
+        while first < span.stop:
+            while self._stop <= first:
+                if not self._batches:
+                    self._fetch(first)
+                self._stop, batch = self._batches.popleft()
+                self._records = [] if batch is None or self._stop <= first else _parsed(batch, range(first, self._stop))
+            low = bisect_left(self._records, first, key=_OFFSET)
+            high = bisect_left(self._records, span.stop, key=_OFFSET)
+            first = min(self._stop, span.stop)
+            yield self._records[low:high], first
 
     def _fetch(self, offset: int) -> None:
         """A broker answers without records while it waits for a slow disk or bucket."""

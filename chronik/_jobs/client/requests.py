@@ -44,6 +44,14 @@ def ask(client: Client, group: str, query: JobQuery) -> JobAnswer:
     return client.retry(attempt)
 
 
+def ask_all(client: Client, group: str, query: JobQuery) -> Iterator[JobAnswer]:
+    """Yield answers until they cover all offsets of the query."""
+    while query.first < query.stop:
+        answer = ask(client, group, query)
+        yield answer
+        query = msgspec.structs.replace(query, first=answer.next_offset)
+
+
 def send_action(client: Client, group: str, action: JobAction | LetterAction, targets: Iterable[Targets]) -> ActionResult:
     """Act on those of the jobs that are still unfinished. If a request had to be repeated, its jobs may be missing from the counts."""
     results = [_send_portion(client, group, action, one, part) for one in targets for part in portions(one.offsets, ACTION_RECORDS_MAX)]

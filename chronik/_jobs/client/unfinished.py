@@ -6,18 +6,18 @@ Leaders report states by offset. Keys and values are read and compared here, so 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import groupby
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from chronik._clock import monotonic
 from chronik._jobs.client.records import JobRecords
-from chronik._jobs.client.requests import Targets, ask
+from chronik._jobs.client.requests import Targets, ask, ask_all
 from chronik._jobs.delays import due_time_ms
 from chronik._jobs.queries import END, FAILURES_HEADER, SPANS_MAX, JobAnswer, JobQuery, JobSpan, JobState, short_key
 from chronik._kafka.client.administration import share_groups
@@ -72,6 +72,25 @@ class Page(NamedTuple):
 
 
 BEGINNING = Place("", 0, 0)
+Item = TypeVar("Item")
+
+
+def fill_page(
+    search: Iterator[tuple[list[Item], Place]], place_of: Callable[[Item], Place], size: int, seconds: float
+) -> tuple[list[Item], Place | None]:
+    """Return the first `size` results of a search, and the place where the next page begins. It stops early after `seconds`.
+
+    Each step of `search` yields some results, and the place that it has reached.
+    """
+    until_s = monotonic() + seconds
+    items: list[Item] = []
+    for found, reached in search:
+        items += found
+        if len(items) > size:
+            return items[:size], place_of(items[size])
+        if monotonic() >= until_s:
+            return items, reached
+    return items, None
 
 
 class JobList:
@@ -97,15 +116,8 @@ class JobList:
 
     def page(self, size: int, start: Place = BEGINNING, seconds: float = inf) -> Page:
         """Return up to `size` jobs from `start` on. After `seconds` it returns what it has."""
-        until_s = monotonic() + seconds
-        jobs: list[ListedJob] = []
-        following = None
-        for found, reached in self._search(start):
-            jobs += found
-            if len(jobs) > size or monotonic() >= until_s:
-                following = jobs[size].place if len(jobs) > size else reached
-                break
-        by_partition = groupby(jobs[:size], key=lambda job: job.place[:2])
+        jobs, following = fill_page(self._search(start), lambda job: job.place, size, seconds)
+        by_partition = groupby(jobs, key=lambda job: job.place[:2])
         return Page([job for tp, own in by_partition for job in self._with_blockers(tp, list(own))], following)
 
     def targets(self) -> list[Targets]:
@@ -129,16 +141,14 @@ class JobList:
         wanted = self._selection
         first = max(first, wanted.offset or 0)
         stop = END if wanted.offset is None else wanted.offset + 1
-        while first < stop and tp[0] not in self.hidden_topics:
-            try:
-                answer = ask(self._client, self._group, JobQuery(*tp, first, stop, wanted.states, wanted.exception, spans_max))
-            except RefusedError as error:
-                if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or wanted.topic is not None:
-                    raise
-                self.hidden_topics.add(tp[0])
-                return
-            yield answer
-            first = answer.next_offset
+        if tp[0] in self.hidden_topics:
+            return
+        try:
+            yield from ask_all(self._client, self._group, JobQuery(*tp, first, stop, wanted.states, wanted.exception, spans_max))
+        except RefusedError as error:
+            if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or wanted.topic is not None:
+                raise
+            self.hidden_topics.add(tp[0])
 
     def _search(self, start: Place) -> Iterator[tuple[list[ListedJob], Place]]:
         for tp in self._partitions:
@@ -161,9 +171,7 @@ class JobList:
     def _read(self, tp: TopicPartition, records: JobRecords, span: JobSpan, wall_ms: int) -> Iterator[tuple[list[ListedJob], Place]]:
         """Yield the matches of each batch, and the place after it."""
         wanted = self._selection
-        offset = span.first
-        while offset < span.stop:
-            batch, offset = records.read(offset, span.stop)
+        for batch, offset in records.read(span):
             found = ((record, _own_span(record, span, wall_ms)) for record in batch if wanted.key in (None, record.key))
             jobs = [ListedJob(Place(*tp, record.offset), record, own) for record, own in found if own.state in wanted.states]
             yield jobs, Place(*tp, offset)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable
 from math import inf
@@ -71,6 +72,7 @@ RETRIABLE = frozenset(
 """The codes whose exception is a `RetriableException` in Apache Kafka 4.4."""
 _AFTER_EXECUTION = frozenset({ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, ErrorCode.NETWORK_EXCEPTION, ErrorCode.UNKNOWN_SERVER_ERROR})
 
+log = logging.getLogger("chronik")
 Result = TypeVar("Result")
 _random = SystemRandom()
 """Processes that seed `random` alike must not retry in step."""
@@ -104,13 +106,15 @@ class _Streak(NamedTuple):
 class Backoff:
     """Paces the attempts of one loop, and decides when its errors are worth a warning. No I/O; any thread may ask it.
 
-    Pauses are short for the length of an election, and then last a second or more. All have jitter.
+    Pauses double from `first_pause_s` to `longest_pause_s`. After the length of an election, they last a second or more. All have jitter.
     A streak of failures ends with `reset`, or after `gap_s` without a failure.
     """
 
-    def __init__(self, gap_s: float = 120.0) -> None:
+    def __init__(self, gap_s: float = 120.0, first_pause_s: float = FIRST_PAUSE_S, longest_pause_s: float = QUICK_PAUSE_S) -> None:
         self.retry_at_s = 0.0
         self._gap_s = gap_s
+        self._first_pause_s = first_pause_s
+        self._longest_pause_s = longest_pause_s
         self._streak: _Streak | None = None
         self._refusals: _Streak | None = None
         self._warned_s: dict[object, float] = {}
@@ -131,9 +135,9 @@ class Backoff:
         self._streak = streak
         if error is not None and not is_retriable(error):
             self._refusals = self._extended(self._refusals, error, now_s)
-        is_outage = now_s - streak.first_s >= ELECTION_S
-        doubled_s = FIRST_PAUSE_S * 2.0 ** min(streak.failures - 1, 10)
-        pause_s = OUTAGE_PAUSE_S if is_outage else min(doubled_s, QUICK_PAUSE_S)
+        pause_s = min(self._first_pause_s * 2.0 ** min(streak.failures - 1, 10), self._longest_pause_s)
+        if now_s - streak.first_s >= ELECTION_S:
+            pause_s = max(pause_s, OUTAGE_PAUSE_S)
         pause_s *= _random.uniform(1, 1 + JITTER)
         self.retry_at_s = now_s + pause_s
         return pause_s
@@ -176,6 +180,21 @@ class Backoff:
         if streak is None or now_s - streak.last_s > self._gap_s:
             return _Streak(error, 1, now_s, now_s)
         return _Streak(error, streak.failures + 1, streak.first_s, now_s)
+
+
+class WarnOnce:
+    """Logs a problem when it begins, and not again while it lasts."""
+
+    def __init__(self) -> None:
+        self.problems: tuple[str, ...] = ()
+        """They were reported last."""
+
+    def report(self, *problems: str) -> None:
+        """Take all present problems. The others have ended."""
+        for problem in problems:
+            if problem not in self.problems:
+                log.warning("%s", problem)
+        self.problems = problems
 
 
 def retry(

@@ -20,6 +20,7 @@ from chronik._jobs.record_ids import id_of
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
+from chronik._kafka.client.retries import Backoff, WarnOnce
 from chronik._topics.errors import TopicError, explained
 from chronik._topics.link import Link
 from chronik._topics.outbox.database import open_database
@@ -104,7 +105,7 @@ class Pruner:
         self._url = url
         self._link = link
         self._pending: Collection[Source] | None = None  # None: all
-        self._failures: list[str] = []  # of the last attempt
+        self._warnings = WarnOnce()
 
     def run(self, ended: threading.Event) -> None:
         while not ended.is_set():
@@ -115,13 +116,15 @@ class Pruner:
 
     def _finish_pass(self, ended: threading.Event, deadline_s: float) -> None:
         """An attempt can read a group's whole backlog, so a slow one is followed by a long pause."""
-        pause_s = RETRY_S_MIN
+        backoff = Backoff(INTERVAL_S, RETRY_S_MIN, RETRY_S_MAX)
         while monotonic() < deadline_s:
             began_s = monotonic()
-            self._report(self._attempt())
-            if not self._failures or ended.wait(max(pause_s, min(10 * (monotonic() - began_s), SLOW_RETRY_S_MAX))):
+            failures = self._attempt()
+            self.problem = PRUNING_PREFIX + failures[0] if failures and self._warnings.problems else None
+            self._warnings.report(*(f"Outbox: {failure}" for failure in failures))
+            slow_pause_s = min(10 * (monotonic() - began_s), SLOW_RETRY_S_MAX)
+            if not failures or ended.wait(max(backoff.fail(None, monotonic()), slow_pause_s)):
                 return
-            pause_s = min(2 * pause_s, RETRY_S_MAX)
 
     def _attempt(self) -> list[str]:
         """Return its failures."""
@@ -133,13 +136,6 @@ class Pruner:
             log.info("Outbox: deleted %d handled ids that have expired", result.rows)
         self._pending = set(result.problems)
         return list(result.problems.values())
-
-    def _report(self, failures: list[str]) -> None:
-        for failure in failures:
-            if failure not in self._failures:
-                log.warning("Outbox: %s", failure)
-        self.problem = PRUNING_PREFIX + failures[0] if failures and self._failures else None
-        self._failures = failures
 
 
 @contextmanager

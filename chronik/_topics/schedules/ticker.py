@@ -1,6 +1,6 @@
 """Adds the runs of one schedule when they are due. Each process has a ticker for each of its schedules, and none is in charge.
 
-When versions of a service differ in the rule, the process that has started last sets it. It holds while the group has a member with that rule.
+`rollouts.py` says whose rule holds when versions of a service differ in it.
 """
 
 from __future__ import annotations
@@ -8,17 +8,16 @@ from __future__ import annotations
 import logging
 import threading
 from datetime import datetime
-from hashlib import blake2b
 from random import SystemRandom
 
 from chronik._clock import monotonic
 from chronik._jobs.client.provisioning import ensure_topic
-from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError, RefusedError
-from chronik._kafka.client.retries import Backoff
+from chronik._kafka.client.retries import Backoff, WarnOnce
 from chronik._kafka.errors import ErrorCode
 from chronik._topics.errors import explained
+from chronik._topics.rollouts import is_claimed, members_of, rule_mark
 from chronik._topics.schedules.rules import Rule
 from chronik._topics.schedules.states import State, with_rule, with_tick
 from chronik._topics.schedules.store import PREFIX, Look, Store, create_topic
@@ -30,11 +29,6 @@ LOOK_S = 5.0
 SOON_S = 0.1
 STANDBY_S = (0.1, 0.5)
 """All but the writer of the last tick look so much later. Otherwise each process would write a record for each tick."""
-
-
-def mark_of(rule_text: str) -> str:
-    """Return the part of a member's name that shows its rule."""
-    return f"@{blake2b(rule_text.encode(), digest_size=4).hexdigest()}"
 
 
 class Ticker:
@@ -52,7 +46,7 @@ class Ticker:
         self._name = topic.removeprefix(PREFIX)
         self._rule = rule
         self._has_set_rule = False
-        self._yields_to: str | None = None
+        self._warnings = WarnOnce()
         self._written: State | None = None
         self._lost_at: tuple[bytes, int] | None = None
         self._stopped = threading.Event()
@@ -92,9 +86,9 @@ class Ticker:
         self.look = look
         state = look.state
         if state is None or state.rule != self._rule.text:
-            return self._contend(client, store, look, member)
+            return self._maybe_set_rule(client, store, look, member)
         self._has_set_rule = True
-        self._yields_to = None
+        self._warnings.report()
         late_s = look.now_ms / 1000 - state.next_s
         standby_s = 0.0 if state == self._written else SystemRandom().uniform(*STANDBY_S)
         if late_s < 0:
@@ -104,16 +98,14 @@ class Ticker:
         self._maybe_write(store, look, with_tick(state, look.end, self._rule, look.now_s))
         return 0.0
 
-    def _contend(self, client: Client, store: Store, look: Look, member: str) -> float:
+    def _maybe_set_rule(self, client: Client, store: Store, look: Look, member: str) -> float:
         """Set the rule of this process, unless one that has started later still runs."""
         state = look.state
-        members = [one["member"] for one in (describe_members(client, self._topic) or {}).get("members", ())]
-        if member not in members:  # the others would take the rule for that of a process that has ended
+        members = members_of(client, self._topic)
+        if member not in members:
             return LOOK_S if self._has_set_rule else SOON_S
-        if state is not None and self._has_set_rule and any(mark_of(state.rule) in one for one in members):
-            if self._yields_to != state.rule:
-                log.warning("Schedule %s follows a process that has started later: %s, not %s", self._name, state.rule, self._rule.text)
-            self._yields_to = state.rule
+        if state is not None and self._has_set_rule and is_claimed(rule_mark(state.rule), members):
+            self._warnings.report(f"Schedule {self._name} follows a process that has started later: {state.rule}, not {self._rule.text}")
             return LOOK_S
         changed = with_rule(state, look.end, self._rule, look.now_s)
         if self._maybe_write(store, look, changed):

@@ -11,10 +11,11 @@ from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
+from chronik._topics.rollouts import rule_mark
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.states import state_of
 from chronik._topics.schedules.store import PREFIX, create_topic
-from chronik._topics.schedules.ticker import SOON_S, Ticker, mark_of
+from chronik._topics.schedules.ticker import SOON_S, Ticker
 from chronik._topics.worker import REQUEST_S, Worker, WorkerState
 
 
@@ -54,7 +55,7 @@ class TickingWorker(ScheduleWorker):
         super().__init__(handler)
         rule = rules[handler]
         self._ticker = Ticker(handler.topic, rule)
-        self.member = member_name(handler.name[:80] + mark_of(rule.text))
+        self.member = member_name(handler.name[:80] + rule_mark(rule.text))
 
     @property
     def failure(self) -> Exception | None:

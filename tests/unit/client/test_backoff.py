@@ -5,7 +5,7 @@ import random
 from chronik._kafka.client.errors import NoBrokerError, RefusedError
 from chronik._kafka.client.producing.delivery import Delivery
 from chronik._kafka.client.producing.topic_queue import TopicQueue
-from chronik._kafka.client.retries import Backoff
+from chronik._kafka.client.retries import JITTER, Backoff, WarnOnce
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import RECLAIM_MS
@@ -28,6 +28,19 @@ def test_pauses_are_short_during_an_election_and_then_still_in_time_to_reclaim_l
     assert max(pause_s for at_s, pause_s in pauses.items() if at_s < 5) < 0.15
     late = [pause_s for at_s, pause_s in pauses.items() if at_s >= 5]
     assert 1 <= min(late) < max(late) < RECLAIM_MS / 1000 - 0.5
+
+
+def test_a_slow_loop_doubles_its_pauses_up_to_the_longest():
+    pauses = [pause_s for _, pause_s in failures(Backoff(first_pause_s=5, longest_pause_s=60), None, 600)]
+    for pause_s, nominal_s in zip(pauses[:6], (5, 10, 20, 40, 60, 60), strict=True):
+        assert nominal_s <= pause_s <= nominal_s * (1 + JITTER)
+
+
+def test_a_problem_is_logged_again_only_after_it_has_ended(caplog):
+    warnings = WarnOnce()
+    for problems in (["100 %"], ["100 %", "b"], ["b"], [], ["b"]):
+        warnings.report(*problems)
+    assert caplog.messages == ["100 %", "b", "b"]
 
 
 def test_jitter_does_not_depend_on_the_seed_of_the_program():

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import logging
-import os
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 log = logging.getLogger("chronik")
@@ -47,15 +46,3 @@ class RenewingContext(ssl.SSLContext):
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         return self.current().wrap_bio(*arguments, **options)
-
-
-def file_versions(paths: Sequence[str]) -> list[tuple[int, ...]]:
-    """What changes when one of the files is replaced."""
-    found: list[tuple[int, ...]] = []
-    for path in paths:
-        try:
-            state = os.stat(path)
-            found.append((state.st_mtime_ns, state.st_ctime_ns, state.st_ino, state.st_size))
-        except OSError:
-            found.append(())
-    return found

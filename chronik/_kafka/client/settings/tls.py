@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 
 from chronik._base.pem import find_mistake
-from chronik._base.tls import tls_context
-from chronik._kafka.client.settings.renewing import RenewingContext, file_versions
+from chronik._base.tls import file_versions, tls_context
+from chronik._kafka.client.settings.renewing import RenewingContext
 
 OPTIONS = ("ca_certs", "certfile", "keyfile", "password", "cert_reqs", "check_hostname")
 """The names that Celery and its URLs use."""
