@@ -14,7 +14,6 @@ from chronik import _origin
 
 _PROTOBUF = {"google.protobuf": "protobuf>=5.29.5", "google.type": "googleapis-common-protos>=1.70"}
 _JSON_SCHEMA = {"jsonschema": "jsonschema>=4.23", "referencing": "referencing>=0.35"}
-_METRICS = {"prometheus_client": "prometheus-client>=0.20"}
 _TIME_ZONES = {"tzdata": "tzdata"} if sys.platform == "win32" else {}
 _SCHEDULES = {"cronsim": "cronsim>=2.9", **_TIME_ZONES}
 _UVLOOP = {} if sys.platform == "win32" else {"uvloop": "uvloop>=0.19"}
@@ -29,7 +28,7 @@ EXTRAS: dict[str, dict[str, str]] = {
     "delta": {**_SQL, "deltalake": "deltalake>=1.7"},
     "celery": {"celery": "celery>=5.5"},
     "taskiq": {"taskiq": "taskiq>=0.11.17"},
-    "outbox": {"psycopg": "psycopg[binary]>=3.2", **_METRICS},
+    "outbox": {"psycopg": "psycopg[binary]>=3.2"},
     "server": {
         "grpc": "grpcio>=1.71.0",
         "grpc_reflection": "grpcio-reflection>=1.71.0",
@@ -54,7 +53,7 @@ EXTRAS: dict[str, dict[str, str]] = {
         **_UVLOOP,
         **_AIOFASTNET,
         **_RE2,
-        **_METRICS,
+        "prometheus_client": "prometheus-client>=0.20",
         **_PROTOBUF,
         **_JSON_SCHEMA,
         **_SCHEDULES,

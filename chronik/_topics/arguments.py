@@ -40,15 +40,13 @@ def without_reload(arguments: argparse.Namespace) -> list[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="chronik")
     parser.add_argument("--version", action="version", version=chronik.__version__)
-    parser.set_defaults(action=None, targets=[], port=None, drain=None)
+    parser.set_defaults(action=None, targets=[], drain=None)
     choices = parser.add_subparsers(required=True, metavar="COMMAND", dest="command")
     description = "Run handlers on the cluster in CHRONIK_URL. Ctrl-C or SIGTERM lets the values that have begun finish; a second one stops at once."
     run = choices.add_parser("run", help="run handlers", description=description)
     run.add_argument("targets", nargs="+", metavar="MODULE[:FUNCTION]", help="a module, for all handlers that importing it declares, or one handler")
     run.add_argument("--reload", action="store_true", help="start again when a Python file below this directory changes")
     run.add_argument("--outbox", nargs="?", const="", metavar="URL", help=f"also run the relay of this outbox: {_URL}")
-    probe = "serve /health, /health/live and /metrics of the handlers; default host: 127.0.0.1, so write 0.0.0.0:PORT in a container"
-    run.add_argument("--port", type=_address, metavar="[HOST:]PORT", help=probe)
     drain = "after a signal, wait at most so long for the values that have begun, as in 30s, and give the rest back; default: no limit"
     run.add_argument("--drain", type=_seconds, metavar="TIME", help=drain)
     _add_options_of_services(run)
@@ -58,7 +56,9 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _add_options_of_services(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--metrics", type=_address, metavar="[HOST:]PORT", help="serve the outbox's metrics for Prometheus; default host: 127.0.0.1")
+    probe = "serve /health, /health/live and /metrics of the handlers and the relay; default host: 127.0.0.1, so write 0.0.0.0:PORT in a container"
+    parser.add_argument("--port", type=_address, metavar="[HOST:]PORT", help=probe)
+    parser.add_argument("--metrics", type=_address, metavar="[HOST:]PORT", help="serve only the relay's metrics, which --port has, too")
     parser.add_argument(
         "--log-level",
         default="INFO",

@@ -25,6 +25,7 @@ from chronik._topics.handlers import Handler, declared, handlers_of
 from chronik._topics.hooks import inside_lifespans
 from chronik._topics.outbox.commands import url_of
 from chronik._topics.outbox.relay import Relay
+from chronik._topics.probe import answer_probe, serve
 from chronik._topics.reloading import STOP_SIGNALS, run_with_reload
 from chronik._topics.running import WATCH_S, Running, working
 from chronik._topics.schedules.workers import worker_for
@@ -66,12 +67,7 @@ def _run(arguments: argparse.Namespace) -> None:
     log.setLevel(arguments.log_level)
     enable_log()
     _warn_of_shared_queues(handlers)
-    if arguments.metrics is not None and outbox_url is not None:
-        _extras.require("outbox", "--metrics", only="prometheus_client")
-        from chronik._topics.outbox.metrics import serve_metrics
-
-        serve_metrics(outbox_url, *arguments.metrics)
-    asyncio.run(_serve(handlers, None if outbox_url is None else Relay(outbox_url), _Signals(arguments.drain), arguments.port))
+    asyncio.run(_serve(handlers, None if outbox_url is None else Relay(outbox_url), _Signals(arguments.drain), arguments))
 
 
 def _warn_of_shared_queues(handlers: list[Handler]) -> None:
@@ -168,13 +164,13 @@ def _end_process_in(seconds: float, code: int) -> None:
     timer.start()
 
 
-async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals, address: tuple[str, int] | None) -> None:
+async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals, arguments: argparse.Namespace) -> None:
     workers = list(map(worker_for, handlers))
-    if address is not None:
-        from chronik._topics.probe import serve_probe
-
-        serve_probe(workers, *address)
-        log.info("Probes and metrics are on %s, port %d", *address)
+    if arguments.port is not None:
+        serve(partial(answer_probe, workers, relay), "--port", *arguments.port)
+        log.info("Probes and metrics are on %s, port %d", *arguments.port)
+    if arguments.metrics is not None:
+        serve(lambda _path: answer_probe([], relay, "/metrics"), "--metrics", *arguments.metrics)
     try:
         async with _relaying(relay) as watched, AsyncExitStack() as stack:
             with signals.ending_start():

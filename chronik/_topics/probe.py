@@ -1,4 +1,4 @@
-"""The HTTP port of `chronik run`: two probes, and the handlers' metrics. It has its own threads, so it also answers while the event loop is blocked.
+"""Serves the probes and metrics of the handlers and the relay. It has its own threads, so it also answers while the event loop is blocked.
 
 It writes Prometheus's text format itself, because the light installation has no library for that.
 """
@@ -13,6 +13,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from chronik._clock import monotonic
 from chronik._topics.errors import TopicError
+from chronik._topics.outbox.metrics import read_gauges
+from chronik._topics.outbox.relay import Relay
 from chronik._topics.running import Running
 from chronik._topics.worker import Worker
 
@@ -27,14 +29,14 @@ _METRICS: tuple[tuple[str, str, str, Callable[[Worker], float]], ...] = (
 )
 
 
-def serve_probe(workers: Sequence[Worker], host: str, port: int) -> None:
-    """Serves in the background until the process ends. Raises TopicError."""
+def serve(answer: Callable[[str], tuple[HTTPStatus, str]], flag: str, host: str, port: int) -> None:
+    """Answer each path in the background until the process ends. Raises TopicError, which names the `flag` with the address."""
 
     class Request(BaseHTTPRequestHandler):
         timeout = REQUEST_S
 
         def do_GET(self) -> None:
-            status, text = _answer(workers, self.path.partition("?")[0])
+            status, text = answer(self.path.partition("?")[0])
             body = f"{text}\n".encode(errors="backslashreplace")
             self.send_response(status)
             self.send_header("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
@@ -51,16 +53,17 @@ def serve_probe(workers: Sequence[Worker], host: str, port: int) -> None:
     try:
         server = Server((host, port), Request)
     except (OSError, OverflowError) as error:
-        raise TopicError(f"the probe cannot be served at {host}:{port}: {error}; choose another address with --port") from None
+        raise TopicError(f"HTTP cannot be served at {host}:{port}: {error}; choose another address with {flag}") from None
     threading.Thread(target=server.serve_forever, name="chronik-probe", daemon=True).start()
 
 
-def _answer(workers: Sequence[Worker], path: str) -> tuple[HTTPStatus, str]:
+def answer_probe(workers: Sequence[Worker], relay: Relay | None, path: str) -> tuple[HTTPStatus, str]:
+    """Return the status and the text for a path."""
     match path:
         case "/metrics":
-            return HTTPStatus.OK, "\n".join(_metric_lines(workers))
+            return HTTPStatus.OK, "\n".join(_metric_lines(workers, relay))
         case "/health":
-            problem = _unready(workers)
+            problem = _unready(workers) or (None if relay is None else relay.problem)
         case "/health/live":
             problem = next(filter(None, (worker.timeouts.problem(monotonic()) for worker in workers)), None)
         case _:
@@ -73,20 +76,29 @@ def _unready(workers: Sequence[Worker]) -> str | None:
     return Running(workers).problem or next(idle, None)
 
 
-def _metric_lines(workers: Sequence[Worker]) -> Iterator[str]:
-    yield from _heading("calls_total", "counter", "Calls that have ended, by their outcome.")
+def _metric_lines(workers: Sequence[Worker], relay: Relay | None) -> Iterator[str]:
+    if workers:
+        yield from _handler_lines(workers)
+    if relay is not None:
+        for name, text, value in read_gauges(relay.url):
+            yield from _heading(name, "gauge", text)
+            yield f"{name} {float(value)}"
+
+
+def _handler_lines(workers: Sequence[Worker]) -> Iterator[str]:
+    yield from _heading("chronik_handler_calls_total", "counter", "Calls that have ended, by their outcome.")
     for worker in workers:
         for outcome, count in worker.outcomes.items():
             yield f'chronik_handler_calls_total{{{_labels(worker)},outcome="{outcome}"}} {count}'
     for name, kind, text, read in _METRICS:
-        yield from _heading(name, kind, text)
+        yield from _heading(f"chronik_handler_{name}", kind, text)
         for worker in workers:
             yield f"chronik_handler_{name}{{{_labels(worker)}}} {read(worker)}"
 
 
 def _heading(name: str, kind: str, text: str) -> Iterator[str]:
-    yield f"# HELP chronik_handler_{name} {text}"
-    yield f"# TYPE chronik_handler_{name} {kind}"
+    yield f"# HELP {name} {text}"
+    yield f"# TYPE {name} {kind}"
 
 
 def _labels(worker: Worker) -> str:

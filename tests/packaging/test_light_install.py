@@ -163,7 +163,6 @@ def test_a_project_of_uv_has_the_server_only_in_its_development_group(project, u
         ("kraft-ctl context list", "server", 2),
         ("chronik run chronik.celery", "celery", 2),
         ("chronik run chronik.taskiq", "taskiq", 2),
-        ("chronik outbox sqlite:///shop.db --metrics 0", "outbox", 2),
         ("chronik outbox create postgresql:///shop?host={folder}", "outbox", 1),
     ],
 )

@@ -8,6 +8,7 @@ import secrets
 import socket
 import threading
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from math import inf
@@ -44,7 +45,9 @@ class Relay:
     """
 
     def __init__(self, url: str) -> None:
-        self._url = url
+        self.url = url
+        self.problem: str | None = "the relay has not begun yet"
+        """Why it cannot send some rows, or cannot stand by. Any thread may read it."""
         self._link = link_to(CLUSTER)
         self._name = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(2)}"
         self._stopping = threading.Event()
@@ -56,12 +59,13 @@ class Relay:
         backoff = Backoff()
         while not self._stopping.is_set():
             try:
-                with open_database(self._url) as database:
+                with open_database(self.url) as database:
                     self._inspect(database, home)
                     self._serve(database)
             except DatabaseError as error:
                 if error.is_final and not self._has_begun:
                     raise
+                self._note_problem(str(error))
                 pause_s = backoff.fail(error, monotonic())
                 if backoff.take_warning():
                     log.warning("Outbox: %s. The relay keeps trying", error)
@@ -70,6 +74,9 @@ class Relay:
     def stop(self) -> None:
         """The rounds that have begun are finished."""
         self._stopping.set()
+
+    def _note_problem(self, reason: str | None) -> None:
+        self.problem = None if reason is None else f"the relay fails: {reason}"
 
     def _reach_cluster(self) -> Home | None:
         """A relay that stands by would not notice a wrong password or cluster until it is needed. None: the cluster is away."""
@@ -101,8 +108,8 @@ class Relay:
                 return
             log.info("Outbox: relaying to %s", self._link.name)
             try:
-                with pruning(self._url, self._link) as pruner:
-                    _LeaseTerm(database, lease, self._link, pruner).run(self._stopping)
+                with pruning(self.url, self._link) as pruner:
+                    _LeaseTerm(database, lease, self._link, pruner, self._note_problem).run(self._stopping)
                 lease.release()
             except LeaseLostError:
                 log.warning("Outbox: another relay has taken over, or a command has changed the outbox")
@@ -117,6 +124,7 @@ class Relay:
         if not is_taken:
             log.info("Outbox: standing by, because another relay is at work")
         while not is_taken and not self._stopping.wait(STANDBY_S):
+            self._note_problem(None)
             is_taken = lease.maybe_take()
         return is_taken
 
@@ -124,9 +132,12 @@ class Relay:
 class _LeaseTerm:
     """The work of a relay for as long as it has the lease. The rounds run on other threads, so that the lease is renewed meanwhile."""
 
-    def __init__(self, database: Database, lease: Lease, link: Link, pruner: Pruner) -> None:
+    def __init__(self, database: Database, lease: Lease, link: Link, pruner: Pruner, note_problem: Callable[[str | None], None]) -> None:
         self._database = database
         self._pruner = pruner
+        self._note_problem = note_problem
+        self._has_worked = False
+        """A round has succeeded, or no row has waited. Until then, the problem of an earlier term may still last."""
         self._store = Store(database, lease)
         self._home = HomeGuard(database, lease, link)
         self._link = link
@@ -157,6 +168,7 @@ class _LeaseTerm:
         waiting = self._store.waiting_topics()
         now_s = monotonic()
         self._backoffs = {topic: backoff for topic, backoff in self._backoffs.items() if topic in waiting}
+        self._has_worked |= not waiting
         self._maybe_renew(now_s)
         for topic in waiting:
             is_backing_off = topic in self._backoffs and now_s < self._backoffs[topic].retry_at_s
@@ -203,6 +215,7 @@ class _LeaseTerm:
         except (ClientError, OSError, UnchangedRowError, WrongClusterError) as error:
             self._back_off(topic, error)
             return
+        self._has_worked = True
         ended = self._backoffs.pop(topic, None)
         if ended is not None and ended.has_warned:
             log.info("Outbox: the rows of topic %s are sent again", topic)
@@ -218,10 +231,12 @@ class _LeaseTerm:
         if now_s - self._renewed_s < RENEWAL_S:
             return
         self._renewed_s = now_s
-        reported = [one.error for one in self._backoffs.values() if one.has_warned and one.error is not None]
+        reported = [explained(one.error) for one in self._backoffs.values() if one.has_warned and one.error is not None]
         lasting = [one.lasting(now_s, OFFER_S) for one in self._backoffs.values()]
         is_cut_off = any(error is not None and _may_be_own(error) for error in lasting)
-        self._store.lease.renew(explained(reported[0]) if reported else self._doubt or self._pruner.problem, is_cut_off)
+        self._store.lease.renew(reported[0] if reported else self._doubt or self._pruner.problem, is_cut_off)
+        if reported or self._has_worked:
+            self._note_problem(reported[0] if reported else None)
 
 
 def _may_be_own(error: Exception) -> bool:

@@ -4,6 +4,7 @@ import json
 import signal
 import urllib.request
 
+import httpx
 import psycopg
 import pytest
 
@@ -21,6 +22,61 @@ def metrics(port):
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as response:
         lines = [line.split() for line in response.read().decode().splitlines() if not line.startswith("#")]
     return {name.removeprefix("chronik_outbox_"): float(value) for name, value in lines}
+
+
+def health(port):
+    try:
+        response = httpx.get(f"http://127.0.0.1:{port}/health", timeout=PATIENCE_S)
+    except httpx.ConnectError:
+        return ""
+    return f"{response.status_code} {response.text.strip()}"
+
+
+def test_the_port_of_the_handlers_has_the_health_and_the_metrics_of_the_relay(kafka, shop, tmp_path):
+    port, metrics_port = free_ports(2)
+    (tmp_path / "app.py").write_text("import chronik\n\n@chronik.Topic('other', str).handler(group='g')\ndef work(value): pass\n")
+    options = ["--outbox", shop.url, "--port", str(port), "--metrics", str(metrics_port)]
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "app", *options):
+        kafka.wait_for(lambda: health(port) == "200 ok", PATIENCE_S)
+        found = metrics(port)
+        assert found['chronik_handler_up{handler="app.work",topic="other",group="g"}'] == 1
+        assert metrics(metrics_port) == {name: value for name, value in found.items() if not name.startswith("chronik_handler_")}
+        assert found["relay_up"] == 1 and "chronik_outbox_relay_up 1.0" in httpx.get(f"http://127.0.0.1:{metrics_port}/").text
+
+        with kafka.fail("Produce", "NOT_ENOUGH_REPLICAS"):
+            shop.send(texts, ["first"])
+            kafka.wait_for(lambda: health(port).startswith("503 the relay fails: "), PATIENCE_S)
+            assert metrics(port)["relay_problem"] == metrics(port)["waiting_rows"] == 1
+            assert httpx.get(f"http://127.0.0.1:{port}/health/live").status_code == 200
+        kafka.wait_for(lambda: health(port) == "200 ok" and shop.count() == 0, PATIENCE_S)
+
+        shop.execute("create function refuse() returns trigger language plpgsql as $$ begin raise 'no deletions'; end $$")
+        shop.execute("create trigger refuse before delete on chronik_outbox for each row execute function refuse()")
+        shop.send(texts, ["second"])
+        kafka.wait_for(lambda: "no deletions" in health(port), PATIENCE_S)
+
+        def terms():
+            assert health(port).startswith("503"), "taking the lease again is no recovery"
+            return (tmp_path / "log").read_text().count("relaying to")
+
+        wanted = terms() + 2
+        kafka.wait_for(lambda: terms() >= wanted, PATIENCE_S)
+        shop.execute("drop trigger refuse on chronik_outbox")
+        kafka.wait_for(lambda: health(port) == "200 ok" and shop.count() == 0, PATIENCE_S)
+    assert values(texts) == ["first", "second"]
+
+
+def test_a_relay_that_stands_by_is_healthy_while_it_can_use_its_database(kafka, shop, tmp_path):
+    (port,) = free_ports(1)
+    with relaying(kafka, tmp_path, shop.url, log="first"):
+        wait_for_text(kafka, tmp_path / "first", "relaying to")
+        with relaying(kafka, tmp_path, shop.url, "--port", str(port)):
+            kafka.wait_for(lambda: health(port) == "200 ok", PATIENCE_S)
+            shop.execute("alter table chronik_outbox_relay rename to away")
+            kafka.wait_for(lambda: health(port).startswith("503 the relay fails: "), PATIENCE_S)
+            assert metrics(port) == {"database_up": 0}
+            shop.execute("alter table away rename to chronik_outbox_relay")
+            kafka.wait_for(lambda: health(port) == "200 ok", PATIENCE_S)
 
 
 def test_status_metrics_retry_and_discard(kafka, any_shop, tmp_path):
