@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.needs import lacking
 from tests.processes import ROOT
 
-LAST_RELEASE = "07f031b9"
+LAST_RELEASE = "21ceac7d"
 RELEASE_0_4 = "635cd293"
 """The last one that lacks the order by key, publishes no settings, and replicates through grpcio."""
 NOT_RUN = ("tests", "benchmarks", "docs", "web")

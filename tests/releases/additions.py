@@ -41,9 +41,13 @@ def remote_status(cluster):
     return json.loads(cluster.nodes[1].get("/admin/remote")[1])
 
 
+def tiers_of(cluster, topic):
+    return [one for one in remote_status(cluster)["partitions"] if one["topic"] == topic]
+
+
 def local_start_offset(cluster):
-    wait_until("the tiers of clicks", lambda: remote_status(cluster)["partitions"])
-    return remote_status(cluster)["partitions"][0]["local_start_offset"]
+    wait_until("the tiers of clicks", lambda: tiers_of(cluster, "clicks"))
+    return tiers_of(cluster, "clicks")[0]["local_start_offset"]
 
 
 def wait_saved(cluster):

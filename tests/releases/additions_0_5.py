@@ -29,6 +29,8 @@ def add_registry(cluster):
 class Shop:
     """Runs `shop.py` and the commands of one version on a cluster. `folder` has the application's files."""
 
+    script = Path(__file__).with_name("shop.py")
+
     def __init__(self, cluster, sources, folder):
         self.folder = folder
         self._scripts = tomllib.loads((sources / "pyproject.toml").read_text())["project"]["scripts"]
@@ -40,14 +42,15 @@ class Shop:
             "CHRONIK_REGISTRY_URL": self._registry,
             "CHRONIK_OUTBOX_URL": "sqlite:///shop.db",
             "CHRONIKCTL_BOOTSTRAP_SERVERS": cluster.bootstrap,
+            "CHRONIKCTL_ADMIN": f"127.0.0.1:{cluster.nodes[1].admin}",
         }
         wait_until("the registry", lambda: self.ask_registry("/config"))
 
     def ask_registry(self, path):
-        return json.loads(_get(self._registry + path))
+        return json.loads(text_at(self._registry + path))
 
     def step(self, *words):
-        return json.loads(self._output([sys.executable, "-P", Path(__file__).with_name("shop.py"), *words]))
+        return json.loads(self._output([sys.executable, "-P", self.script, *words]))
 
     def run(self, line, code=0):
         return self._output(self._command(line), code)
@@ -72,7 +75,7 @@ class Shop:
     def outbox_names(self, metrics_url):
         """Needs a relay at work, and a row that is set aside."""
         status = json.loads(self.run("chronik outbox status --json", code=1))
-        metrics = text_string_to_metric_families(_get(metrics_url))
+        metrics = text_string_to_metric_families(text_at(metrics_url))
         return {*fields("status", status), *(f"metric {one.name} {one.type}" for one in metrics)}
 
     def export(self):
@@ -89,7 +92,7 @@ class Shop:
         return done.stdout
 
 
-def _get(url):
+def text_at(url):
     with urllib.request.urlopen(url, timeout=60) as answer:
         return answer.read().decode()
 

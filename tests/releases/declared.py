@@ -31,12 +31,16 @@ def flags(name, command):
         yield from flags(f"{name} {word}", below)
 
 
-def flags_in_help(main, command):
-    """argparse has no public way to list a parser's arguments."""
+def help_of(main, command):
     sys.argv = [*command.split(), "--help"]
     with redirect_stdout(io.StringIO()) as output, suppress(SystemExit):
         main()
-    text = output.getvalue()
+    return output.getvalue()
+
+
+def flags_in_help(main, command):
+    """argparse has no public way to list a parser's arguments."""
+    text = help_of(main, command)
     if f"usage: {command} " in text.lower():
         yield f"command {command}"
         yield from (f"flag {command} {flag}" for flag in re.findall(r"--[a-z][a-z-]+", text))
@@ -50,6 +54,7 @@ def names_for_applications(sources):
     main = pkgutil.resolve_name(scripts["chronik"])
     for command in ("chronik", "chronik run", *(f"chronik outbox {action}" for action in OUTBOX_ACTIONS)):
         yield from flags_in_help(main, command)
+    yield from (f"command chronik {name}" for name in re.findall(r"^  ([a-z][a-z-]+)  ", help_of(main, "chronik"), re.MULTILINE))
     if find_spec("taskiq"):
         yield from python_names("chronik.taskiq.ChronikBroker", import_module("chronik.taskiq").ChronikBroker)
 

@@ -4,6 +4,7 @@ NAME.names lists its names. NAME.tar.xz has the data directories of three nodes,
 Since 0.3.0 it also has `bucket`, with tiered records and a backup, and `additions`: what a client saw of `tests.releases.additions`.
 Since 0.4.0 the cluster also has `tests.releases.additions_0_4`, and node 2 has folders in `disk`.
 Since 0.5.0 it also has `tests.releases.additions_0_5`, and `shop` has the files of that application.
+Since 0.6.0 it also has `tests.releases.additions_0_6`, whose files are in `warehouse`.
 """
 
 import sys
@@ -12,8 +13,9 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.integration.buckets import OFTEN
 from tests.processes import ProcessCluster, wait_until
-from tests.releases import additions, additions_0_4, additions_0_5, names, stored
+from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, names, stored
 
 HERE = Path(__file__).parent
 SETTLE_S = 15
@@ -25,8 +27,9 @@ def record(name, sources, folder):
     has_bucket = (sources / "broker" / "remote").is_dir()
     has_celery = (sources / "chronik" / "celery.py").is_file()
     has_topics = (sources / "chronik" / "_topics").is_dir()
+    has_schedules = (sources / "chronik" / "_topics" / "schedules").is_dir()
     remote = additions.environment(folder) if has_bucket else {}
-    cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, **remote, "PYTHONPATH": str(sources)})
+    cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, **OFTEN, **remote, "PYTHONPATH": str(sources)})
     for node in cluster.nodes.values():
         node.program = [sys.executable, "-P", "-m", "cli.main" if is_first else "chronik"]
     if has_topics:
@@ -40,6 +43,8 @@ def record(name, sources, folder):
             additions_0_4.write(cluster, sources)
         if has_topics:
             additions_0_5.write(cluster, sources, folder / "shop")
+        if has_schedules:
+            additions_0_6.write(cluster, sources, folder / "warehouse")
         for node in cluster.nodes.values():
             node.terminate()  # moves the records to segments
         if has_celery:
@@ -57,7 +62,7 @@ def record(name, sources, folder):
     found |= set() if is_first else names.supervised(sources, folder)
     (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found) if not names.ONLY_WITH_PROBLEMS.search(line)))
     with tarfile.open(HERE / f"{name}.tar.xz", "w:xz", preset=1) as archive:
-        for pattern in ("content", "additions", "bucket", "shop", "node-*/data", "node-*/disk"):
+        for pattern in ("content", "additions", "bucket", "shop", "warehouse", "node-*/data", "node-*/disk"):
             for path in folder.glob(pattern):
                 archive.add(path, path.relative_to(folder))
 

@@ -2,6 +2,7 @@
 
 import json
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
 from operator import itemgetter
 from pathlib import Path
@@ -15,14 +16,15 @@ from broker.metadata.levels import FEATURE_LEVEL, RELEASES
 from chronik._cluster import redirection
 from tests.integration.support import ADMIN, make_topic, settle_leaders
 from tests.processes import ROOT, ProcessCluster, wait_until
-from tests.releases import additions, additions_0_4, additions_0_5, celery_tasks, names, stored
+from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, celery_tasks, names, stored
 from tests.wire import Wire
 
 pytestmark = pytest.mark.cluster
 HERE = Path(__file__).parent
 FORMAT_1 = "3d34bdca"
-WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0", "07f031b9": "0.5.0"}
-SINCE_0_5 = ["07f031b9"]
+WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0", "07f031b9": "0.5.0", "21ceac7d": "0.6.0"}
+SINCE_0_6 = ["21ceac7d"]
+SINCE_0_5 = ["07f031b9", *SINCE_0_6]
 SINCE_0_4 = ["635cd293", *SINCE_0_5]
 
 
@@ -133,7 +135,7 @@ def test_what_0_4_added_is_whole(cluster, release):
 def finish_outbox(shop):
     """The recorded tables are SQLite's. Those of PostgreSQL must be the ones that tests/topics/outbox works with."""
     assert shop.run("chronik outbox sql").startswith((shop.folder / "postgresql.sql").read_text())  # later releases only append updates
-    assert shop.execute("select topic from chronik_outbox_plan") == [("receipts",)]
+    assert shop.execute("select topic from chronik_outbox_plan where topic != '(cluster)'") == [("receipts",)]
     with shop.relaying() as metrics_url:
         shop.wait_relayed()
         assert shop.outbox_names(metrics_url) >= set(lines_of(shop.folder / "outbox.names"))
@@ -186,6 +188,92 @@ def test_what_0_5_added_is_whole(cluster, release):
         receipts = [["sent", "ada", "web"], ["waiting", "ada", "web"], ["refused", "bob", None], ["held", "bob", "web"]]
         check_topics(cluster, shop, receipts)
         check_position_and_export(shop)
+
+
+def described(cluster, group):
+    return json.loads(additions.ctl(cluster, f"group describe {group} --format json"))
+
+
+def wait_counted(cluster, group, **counts):
+    def counted():
+        assert described(cluster, group)["partitions"][0]["jobs"].items() >= counts.items()
+        return True
+
+    wait_until(f"the counts of {group}", counted)
+
+
+def listed(cluster, state):
+    jobs = json.loads(additions.ctl(cluster, f"jobs shipping --{state} --format json"))["jobs"]
+    return sorted((one["key"], one["attempt"], one["exception"]) for one in jobs)
+
+
+def check_jobs(cluster, warehouse):
+    """Closed letters and cancelled jobs stay so. Each unfinished job runs once, and the ids of handled values still count."""
+    assert listed(cluster, "dead") == [(key, 1, "chronik.Reject: no such address") for key in ("foreign", "open")]
+    assert listed(cluster, "retrying") == [("retrying", 2, "ConnectionError: the carrier is down")]
+    assert listed(cluster, "delayed") == [("delayed", 1, None)]
+    assert listed(cluster, "waiting") == [("resent-later", 1, None)]
+    wait_counted(cluster, "shipping", dead=5, cancelled=1, lost=0)
+    assert warehouse.job_names() | warehouse.worker_names() >= set(lines_of(warehouse.folder / "names"))
+    additions.ctl(cluster, "jobs shipping resend --yes")
+    additions.ctl(cluster, "jobs shipping run-now --yes")
+    warehouse.step("send_parcel_with_id")
+    assert sorted(warehouse.step("handle", "ship", "6")) == [
+        ["chosen", 1, False],
+        ["delayed", 1, True],
+        ["foreign", 1, False],
+        ["open", 1, False],
+        ["resent-later", 1, False],
+        ["retrying", 2, False],
+    ]
+    wait_until("all jobs to be finished", lambda: described(cluster, "shipping")["lag"] == 0)
+    assert listed(cluster, "dead") == []
+
+
+def check_limits(cluster, warehouse):
+    settings = {one["name"]: one["value"] for one in json.loads(additions.ctl(cluster, "config show group couriers --format json"))}
+    assert settings["share.rate.limit"] == "deliveries:1/d"
+    assert settings["share.rate.limit.declared"].startswith("deliveries:100/s")
+    assert settings["share.key.concurrency.declared"].startswith("deliveries:2")
+    with ThreadPoolExecutor() as pool:
+        delivered = pool.submit(warehouse.step, "handle", "deliver", "2")
+        wait_until("the operator's rate", lambda: "rate_limit" in json.dumps(described(cluster, "couriers")["waiting"]))
+        additions.ctl(cluster, "config unset group couriers share.rate.limit")
+        assert sorted(delivered.result()) == ["second", "third"]
+    wait_until("the pause", lambda: described(cluster, "printing")["paused_topics"])
+    additions.ctl(cluster, "group resume printing")
+    assert warehouse.step("handle", "print_label", "1") == ["box:4"]
+    wait_counted(cluster, "printing", replaced=2)
+
+
+def check_schedules(cluster, warehouse):
+    """An unfinished run is repeated, and a finished one is not. A state that is no run would set the rule anew."""
+    recorded = json.loads((warehouse.folder / "schedules.json").read_text())
+    repeated, late, *_ = warehouse.step("handle", "count_stock", "2")
+    assert repeated == recorded["stock"][-1]["run"]["due_s"] < late
+    assert warehouse.step("handle", "report", "1")[0] > recorded["report"][-1]["run"]["due_s"]
+    for name, before in recorded.items():
+        states = additions_0_6.schedule_states(cluster, name)
+        assert states[: len(before)] == before
+        assert {(one["rule"], one["run"]["offset"] == one["offset"]) for one in states[len(before) :]} == {(before[-1]["rule"], True)}
+
+
+def check_gaps(cluster):
+    for topic in additions_0_6.THINNED_TOPICS:
+        assert additions_0_6.offsets_and_values(cluster, topic) == additions_0_6.KEPT_REMINDERS
+    assert [one["lag"] for one in described(cluster, "reminding")["partitions"]] == [2, 2]
+    assert additions_0_6.offsets_and_values(cluster, "notes") == additions_0_6.KEPT_NOTES
+
+
+def test_what_0_6_added_is_whole(cluster, release):
+    folder = cluster.nodes[1].directory.parent / "warehouse"
+    assert folder.is_dir() == (release in SINCE_0_6)
+    if release in SINCE_0_6:
+        warehouse = additions_0_6.Warehouse(cluster, ROOT, folder)
+        check_gaps(cluster)
+        check_jobs(cluster, warehouse)
+        check_limits(cluster, warehouse)
+        check_schedules(cluster, warehouse)
 
 
 @pytest.mark.parametrize("saved_by", WITH_BUCKET)
