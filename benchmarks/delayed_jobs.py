@@ -27,7 +27,7 @@ from benchmarks.systems.base import StartError, System, wait_until
 from benchmarks.systems.chronik import Chronik
 from broker.partition.runs import Run
 from broker.partition.shares import Change, ShareCommand, ShareLog
-from broker.shares.ledger import Ledger
+from broker.shares.state.ledger import Ledger
 from chronik._jobs.client.unfinished import JobList, Place, Selection
 from chronik._jobs.delays import DELIVER_AT
 from chronik._jobs.queries import JobState

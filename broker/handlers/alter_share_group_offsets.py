@@ -67,7 +67,7 @@ async def _change_jobs(services: Services, request: Request, body: AlterShareGro
     if change.action in list(LetterAction):
         touched = await shares.letters.close(body.group_id, topic, change.partition_index, LetterAction(change.action), spans)
     else:
-        touched = await shares.jobs.touch(body.group_id, topic, change.partition_index, JobAction(change.action), spans)
+        touched = await shares.jobs.act(body.group_id, topic, change.partition_index, JobAction(change.action), spans)
     return AlterShareGroupOffsetsResponse(changed_jobs=touched.jobs, running_jobs=touched.running)
 
 

@@ -18,8 +18,8 @@ from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.shares import readable_topic
-from broker.shares.jobs import Position
-from broker.shares.unread import topics_by_named_group, topics_of, with_unread
+from broker.shares.reports.position import Position
+from broker.shares.reports.unread import topics_by_named_group, topics_of, with_unread
 from chronik._jobs.queries import JobQuery
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse

@@ -28,9 +28,10 @@ from broker.serving.shares import (
     topic_and_index,
 )
 from broker.settings import int_setting
-from broker.shares.delivery import Delivery, Demand
-from broker.shares.loading import READS_MAX
-from broker.shares.queues import PartitionQueues
+from broker.shares.delivery.dispatch import Dispatch
+from broker.shares.delivery.fetch import Delivery, Demand
+from broker.shares.delivery.partition_queues import PartitionQueues
+from broker.shares.reading.loader import READS_MAX
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.share_fetch import (
     AcquiredRecords,
@@ -152,7 +153,7 @@ class _PendingFetch:
             share.shares.starter.start(queues, session.group)
         elif self._bytes_min:
             self._offered[partition_id] = queue.available_bytes()
-        elif queue.open and (delivery := queue.take(self._demand)).acquired:
+        elif queue.open and (delivery := Dispatch(queue, self._demand).run()).acquired:
             self._deliveries[partition_id] = delivery
             session.holding[partition_id] = None
             session.unfinished = partition_id if queue.is_inside_large_batch() else None

@@ -24,20 +24,20 @@ PREFIX = b"\x93\x01\x03"
 SEGMENTS_MAX = 10_000
 CHANGES_BYTES_MIN = 2048
 """The whole state is written again when the changes since the last one are larger than it, and than this."""
-MEMOS_MAX = 5_000
-"""Of one group. The oldest are forgotten."""
+HISTORY_MAX = 5_000
+"""A group keeps so many events, and forgets the oldest."""
 
 
-class MemoKind(IntEnum):
-    TICKET = 0
+class LetterEventKind(IntEnum):
+    COPY_SEEN = 0
     RESENT = 1
     DISCARDED = 2
 
 
-class Memo(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """From 0.6.0 on: the group has got a copy with the ticket `first`, or the letters from `first` to before `stop` were closed (docs/adr/0140)."""
+class LetterEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """From 0.6.0 on: the group has got a resend with the deduplication id `first`, or the letters from `first` to before `stop` were closed."""
 
-    kind: MemoKind
+    kind: LetterEventKind
     first: int
     stop: int = 0
 
@@ -65,7 +65,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     finished: list[int] = []
     totals: Totals | None = None
     pages: list[bytes] = []
-    memos: list[Memo] = []
+    history: list[LetterEvent] = []
 
 
 class ShareCommand(msgspec.Struct, frozen=True, array_like=True):
@@ -84,7 +84,7 @@ class Progress(msgspec.Struct):
     end_offset: int
     runs: RunTable = msgspec.field(default_factory=RunTable)
     totals: Totals = msgspec.field(default_factory=Totals)
-    memos: list[Memo] = []
+    history: list[LetterEvent] = []
 
     @property
     def start_offset(self) -> int:
@@ -95,7 +95,7 @@ class _StoredGroup(msgspec.Struct, array_like=True):
     end_offset: int
     runs: dict[int, Run] | list[bytes]
     totals: Totals | None = None
-    memos: list[Memo] = []
+    history: list[LetterEvent] = []
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -172,8 +172,8 @@ class ShareLog:
             progress = self.groups[name] = Progress(0, RunTable.unpack(change.pages))
         progress.end_offset = change.end_offset
         progress.totals = change.totals or progress.totals
-        if change.memos:
-            progress.memos = (progress.memos + change.memos)[-MEMOS_MAX:]
+        if change.history:
+            progress.history = (progress.history + change.history)[-HISTORY_MAX:]
         for first in change.finished:
             progress.runs.pop(first)
         for run in change.runs:
@@ -184,7 +184,7 @@ class ShareLog:
         if not self.number:
             return b""
         groups = {
-            name: _StoredGroup(one.end_offset, one.runs.pack() if self.paged else {run.first: run for run in one.runs}, one.totals, one.memos)
+            name: _StoredGroup(one.end_offset, one.runs.pack() if self.paged else {run.first: run for run in one.runs}, one.totals, one.history)
             for name, one in self.groups.items()
         }
         state = self.number, self.whole_number, groups
@@ -199,7 +199,7 @@ class ShareLog:
         self.paged, self._written, self._rolled = stored.written is not None, stored.written or [], True
         for name, one in stored.groups.items():
             runs, pages = (list(one.runs.values()), []) if isinstance(one.runs, dict) else ([], one.runs)
-            self._change(name, Change(one.end_offset, runs, [], one.totals, pages, one.memos))
+            self._change(name, Change(one.end_offset, runs, [], one.totals, pages, one.history))
 
     def run_count(self) -> int:
         return sum(len(progress.runs) for progress in self.groups.values())

@@ -11,7 +11,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
 from broker.partition.api import Partitions
 from broker.settings import StaticSettings
-from broker.shares.held import Held
+from broker.shares.retention.held import Held
 from broker.shares.service import ShareService
 from raft.api import Clock
 from wal.entry import GroupId

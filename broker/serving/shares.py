@@ -10,9 +10,10 @@ from broker.metadata.image import TopicImage
 from broker.network.request import Request
 from broker.serving.permissions import Access, Limited, Rule
 from broker.serving.services import Services
-from broker.shares.acknowledgements import Batch, read_acknowledgements
-from broker.shares.queues import PartitionQueues
-from broker.shares.sessions import Session
+from broker.shares.delivery import verdicts
+from broker.shares.delivery.partition_queues import PartitionQueues
+from broker.shares.delivery.sessions import Session
+from broker.shares.state.acknowledgements import Batch, read_acknowledgements
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol.produce import PARTITIONS_FREE, Endpoint, LeaderHint
 from chronik._kafka.security.acls import Operation, Resource
@@ -120,8 +121,8 @@ class ShareRequest:
                 else:
                     if self.session.prefetches:
                         self.session.holding[partition_id] = None
-                        queue.reclaim(self.session.member, acknowledgements, self.session.calls)
-                    queue.acknowledge(self.session.member, acknowledgements, partial(finish, partition_id))
+                        verdicts.reclaim(queue, self.session.member, acknowledgements, self.session.calls)
+                    verdicts.acknowledge(queue, self.session.member, acknowledgements, partial(finish, partition_id))
             except KafkaError as error:
                 finish(partition_id, error.code, error.message)
 

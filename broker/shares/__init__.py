@@ -1,1 +1,1 @@
-"""Share groups on the leaders of partitions: delivery, locks and acknowledgements. Their members are in `broker.coordinator`."""
+"""Serves share groups on the leaders of partitions. docs/internals/jobs.md has the design, the glossary and the order of these folders."""

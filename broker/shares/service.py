@@ -1,4 +1,4 @@
-"""The parts of one node that serve share groups."""
+"""Builds and connects the parts of one node that serve share groups."""
 
 from __future__ import annotations
 
@@ -10,23 +10,29 @@ from broker.io.tasks import Tasks
 from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.partition.partition import Partition
-from broker.shares.administration import ShareAdministration
-from broker.shares.calls import Peers, coordinator_of
-from broker.shares.context import ShareContext
-from broker.shares.dead_letters import DeadLetters
-from broker.shares.freshness import Freshness
-from broker.shares.job_requests import JobRequests
-from broker.shares.keeping import Keeper
-from broker.shares.letter_requests import LetterRequests
-from broker.shares.permits import Permits
-from broker.shares.positions import Positions
-from broker.shares.sessions import Sessions
-from broker.shares.starting import Starter
-from broker.shares.table import QueueTable
+from broker.partition.shares import Progress
+from broker.shares.base.context import ShareContext
+from broker.shares.base.metadata_sync import MetadataSync
+from broker.shares.base.peers import Peers, coordinator_of
+from broker.shares.base.topics import is_index
+from broker.shares.dead_letters.index import DeadLetterIndex
+from broker.shares.dead_letters.requests import LetterRequests
+from broker.shares.dead_letters.writer import DeadLetterWriter
+from broker.shares.delivery.queue import Owner, Queue
+from broker.shares.delivery.sessions import Sessions
+from broker.shares.delivery.starter import QueueStarter
+from broker.shares.delivery.table import QueueTable
+from broker.shares.operators.administration import ShareAdministration
+from broker.shares.operators.job_requests import JobRequests
+from broker.shares.operators.positions import Positions
+from broker.shares.rates.requests import TokenRequests
+from broker.shares.retention.holds import RetentionHolds
 from wal.entry import GroupId
 
 
 class ShareService:
+    """Gives handlers, health and retention their way to the queues of this node."""
+
     def __init__(
         self,
         context: ShareContext,
@@ -37,24 +43,29 @@ class ShareService:
         peers: Peers,
         tasks: Tasks,
     ) -> None:
-        """`partitions`: the replicas that clients may use. `find`: see `Positions`."""
+        """Clients may use the replicas in `partitions`. `find` also returns those of deleted topics that can be restored."""
         self.context = context
         self.tasks = tasks
         self._coordinators = coordinators
         self._peers = peers
-        freshness = Freshness(controller, tasks)
-        dead_letters = DeadLetters(context, partitions, controller, peers, tasks, freshness)
-        self.table = QueueTable(context, partitions, dead_letters.add, Permits(context, coordinators, peers, tasks).ask)
+        sync = MetadataSync(controller, tasks)
+        dead_letters = DeadLetterWriter(context, partitions, controller, peers, tasks, sync)
+        self._tokens = TokenRequests(context, coordinators, peers, tasks)
+        self.table = QueueTable(context, partitions, dead_letters.add, self._new_queue)
         self.letters = LetterRequests(context, self.table, coordinators, peers)
-        self.keeper = Keeper(context, freshness, coordinators, peers, tasks, self.letters.awaits_book)
+        self.holds = RetentionHolds(context, sync, coordinators, peers, tasks, self.letters.awaits_index)
         self.sessions = Sessions(context, self.table)
-        self.starter = Starter(context, coordinators, peers, tasks, freshness)
+        self.starter = QueueStarter(context, coordinators, peers, tasks, sync)
         self.positions = Positions(self.table, find, peers)
         self.jobs = JobRequests(context, self.table, coordinators, peers)
-        self.administration = ShareAdministration(coordinators, self.positions, context.image, freshness)
+        self.administration = ShareAdministration(coordinators, self.positions, context.image, sync)
+
+    def _new_queue(self, group: str, stored: Progress, owner: Owner) -> Queue:
+        kind = DeadLetterIndex if is_index(group) else Queue
+        return kind(group, stored, owner, self._tokens.ask)
 
     def reports(self, group: str, first_topic: TopicImage) -> bool:
-        """Whether this node reports the lag of a group that does not exist yet. A cluster without any group has no coordinators."""
+        """Return whether this node reports the lag of a group that does not exist yet. A cluster without any group has no coordinators."""
         if self._coordinators.partition_of(group) is None:
             return self._peers.leader_of(first_topic.partitions[0].group_id) == self._peers.node_id
         return coordinator_of(group, self._coordinators, self.context.image(), self._peers) == self._peers.node_id

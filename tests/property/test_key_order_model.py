@@ -106,8 +106,8 @@ class Model:
 @pytest.mark.parametrize("seed", range(examples(20)))
 def test_no_record_overtakes_and_no_key_is_stuck(seed, monkeypatch):
     monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
-    for module in ("keys", "order"):
-        monkeypatch.setattr(f"broker.shares.{module}.KEYS_PER_STEP", 7)
+    for module in ("key_reader", "key_scheduler"):
+        monkeypatch.setattr(f"broker.shares.keys.{module}.KEYS_PER_STEP", 7)
     model = Model(seed)
     steps = [model.produce] * 12 + [model.fetch] * 30 + [model.acknowledge] * 20 + [model.switch] * 4 + [model.restart] * 3 + [model.delete] * 2
     for step in model.random.sample(steps, len(steps)):
@@ -118,4 +118,4 @@ def test_no_record_overtakes_and_no_key_is_stuck(seed, monkeypatch):
             break
         model.fetch()
         model.acknowledge(share=1)
-    assert not model.jobs and model.bench.process.member.shares.context.lines_bytes == 0
+    assert not model.jobs and model.bench.process.member.shares.context.key_queues_bytes == 0

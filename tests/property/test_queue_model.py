@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from broker.shares.dead_letters import ENABLE
-from broker.shares.trend import FAILING_MS
+from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.reports.trend import FAILING_MS
 from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
@@ -45,7 +45,7 @@ class Model:
         self.kind, self.random, self.seen = kind, Random(seed), Counter()
         topic = TOPICS[kind] | {"segment.ms": "1000", "min.cleanable.dirty.ratio": "0"}
         self.bench = Bench(GROUP | {"share.retention.hold.enable": kind == "holding"}, topic, BROKER, nodes=3)
-        self.bench.create("dlq.g", {ENABLE: "true"})
+        self.bench.create("dlq.g", {TAKES_LETTERS: "true"})
         self.bench.wait(3000)
         self.times, self.keys, self.replaced = [], {}, set()
         self.members = [self.connect() for _ in range(2)]

@@ -2,8 +2,8 @@
 
 import pytest
 
-from broker.shares import loading
-from broker.shares.large_reads import LargeReads
+from broker.shares.base.large_reads import LargeReads
+from broker.shares.reading import loader
 from tests.simulation.seeds import SEEDS, SHORT_RUNS
 from tests.simulation.workloads import run_seed
 
@@ -21,7 +21,7 @@ def test_queues_keep_their_rules_and_finish_when_most_reads_are_large(seed, monk
         add(reads, reader, start)
 
     monkeypatch.setattr(LargeReads, "add", counted)
-    monkeypatch.setattr(loading, "LARGE_BYTES", 100)
-    monkeypatch.setattr(loading, "WINDOWS_BYTES", 1_000)
+    monkeypatch.setattr(loader, "LARGE_BYTES", 100)
+    monkeypatch.setattr(loader, "WINDOWS_BYTES", 1_000)
     run_seed(seed, "queues", **OPTIONS)
     assert turns

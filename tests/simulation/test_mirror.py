@@ -7,7 +7,7 @@ from broker.metadata.mirrors import NOTHING_SELECTED, Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.groups import _store_shares
 from broker.mirror.positions import share_offsets
-from broker.shares.acknowledgements import Verdict
+from broker.shares.state.acknowledgements import Verdict
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.batch import walk_header
 from chronik._kafka.records.builder import build_batch

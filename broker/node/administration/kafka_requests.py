@@ -11,7 +11,7 @@ from broker.replicas.group_views import alive_nodes
 from broker.replicas.leadership import Leadership
 from broker.replicas.table import Replicas
 from broker.serving.broker import QuorumStatus, ReplicaSize
-from broker.shares.held import Held
+from broker.shares.retention.held import Held
 from wal.entry import META_GROUP, GroupId
 
 

@@ -46,7 +46,7 @@ from broker.replicas import slow_cpu
 from broker.replicas.group_views import CATCH_UP_ENTRIES, alive_nodes
 from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
-from broker.shares.held import Held, by_topic
+from broker.shares.retention.held import Held, by_topic
 from broker.version import VERSION
 from raft.core.core import Role
 from raft.core.replica_id import node_of
@@ -196,7 +196,7 @@ class Health:
 
     def _own_held(self) -> tuple[Held, ...]:
         member = self._progress.member
-        return tuple(member.shares.keeper.held.values()) if member is not None else ()
+        return tuple(member.shares.holds.held.values()) if member is not None else ()
 
     def tasks_of_nodes(self) -> list[TaskState]:
         """The tasks of this node and of the others that respond, the oldest first."""

@@ -7,7 +7,7 @@ from heapq import nlargest
 
 from broker.node.health.differences import NOTICE
 from broker.node.health.problems import MIB, NAMES_MAX, Problem
-from broker.shares.held import Held
+from broker.shares.retention.held import Held
 from chronik._values.size import size_text
 
 NOTICED_BYTES_MIN = 16 * MIB

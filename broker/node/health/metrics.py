@@ -24,7 +24,7 @@ from broker.replicas.cleaning import Compacted
 from broker.replicas.copying import Copy
 from broker.replicas.retention import Retention
 from broker.replicas.scrubbing import Scrubbing
-from broker.shares.held import Held
+from broker.shares.retention.held import Held
 from broker.tiering.inspection import tier_families
 from raft.core.core import Role
 from raft.group import RaftGroup
@@ -60,7 +60,7 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
     yield from _node(base, progress, health)
     if member is not None:
         yield from _logs(member.retention)
-        yield from _held(member.shares.keeper.held)
+        yield from _held(member.shares.holds.held)
         yield from _compactions(member.cleaning.topics)
         yield from _copies(list(member.copying.copies()))
         yield from mirror_families(member.mirrors.running)

@@ -15,7 +15,7 @@ from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.node.health.problems import Problem
 from broker.node.parts.local_tasks import TaskState
-from broker.shares.held import Held
+from broker.shares.retention.held import Held
 from raft.api import Clock
 
 METHOD_REPORT = "node.report"

@@ -23,13 +23,14 @@ from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.metadata.operations.controller import sleep
 from broker.replicas.ends import End, PartitionEnds
-from broker.shares.jobs import Jobs, Position
-from broker.shares.letter_book import takes_letters
-from broker.shares.problems import GroupProblem
+from broker.shares.base.problems import GroupProblem
+from broker.shares.base.topics import takes_letters
+from broker.shares.delivery.counts import JobCounts
+from broker.shares.reports.position import Position
+from broker.shares.reports.status import status_of
+from broker.shares.reports.trend import Point, Trend
+from broker.shares.reports.unread import topics_by_named_group, topics_of, with_unread
 from broker.shares.service import ShareService
-from broker.shares.trend import Point, Trend
-from broker.shares.unread import topics_by_named_group, topics_of, with_unread
-from broker.shares.watching import judge
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX
 from chronik._jobs.obstacles import Obstacle
 from chronik._kafka.errors import KafkaError
@@ -56,7 +57,7 @@ class PartitionLag(msgspec.Struct, frozen=True, omit_defaults=True):
     lag: int
     lag_ms: int | None
     status: str
-    jobs: Jobs | None = None
+    jobs: JobCounts | None = None
 
 
 class Waiting(msgspec.Struct, frozen=True):
@@ -191,7 +192,7 @@ class ConsumerLag:
         oldest: dict[tuple[str, str], tuple[int, int]] = {}
         for partition_id, position in positions.items():
             topic, index = places[partition_id]
-            status, reason, records = judge(position, group, topic, topic.name in paused)
+            status, reason, records = status_of(position, group, topic, topic.name in paused)
             worst = max(worst, status)
             if reason:
                 waiting[topic.name, str(reason)] += records

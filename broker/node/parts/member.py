@@ -68,8 +68,8 @@ from broker.replicas.throttling import METHOD_SHARE, Throttling
 from broker.replicas.unreachable import UnreachableLeaders
 from broker.settings import ORDINARY_MESSAGE_BYTES, int_setting
 from broker.settings.broker import KEEP_DELETED
-from broker.shares.calls import Peers
-from broker.shares.context import ShareContext
+from broker.shares.base.context import ShareContext
+from broker.shares.base.peers import Peers
 from broker.shares.service import ShareService
 from broker.tiering.inspection import METHOD_INSPECT, inspect
 from broker.tiering.reads import Reads
@@ -155,7 +155,7 @@ class Member:
         )
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
         self.shares = self._shares(base, context)
-        self.retention.queues = self.shares.keeper
+        self.retention.queues = self.shares.holds
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
         self.mirrors = Mirrors(self._mirror_context(base, ends))
         self._backups = self._make_backups(base) if config.remote.url else None
@@ -223,7 +223,7 @@ class Member:
         ]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
         optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self.limping.keep_aside]
-        optional += [self._tier, self.remote.prefix.run, self.restores.run, partial(self.shares.keeper.measure, self.replicas.by_id)]
+        optional += [self._tier, self.remote.prefix.run, self.restores.run, partial(self.shares.holds.measure, self.replicas.by_id)]
         optional += [self._backups.run] if self._backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id, self._base.is_starved)
 
@@ -285,7 +285,7 @@ class Member:
             links=base.links,
             tasks=base.tasks,
             troubles=base.troubles,
-            queues=self.shares.keeper,
+            queues=self.shares.holds,
             alive=lambda: alive_nodes(self.driver),
             controls=self._controls,
             new_id=base.random_id,

@@ -21,8 +21,8 @@ from broker.metadata.restores import is_whole
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.partition import Partition
 from broker.partition.runs import RunTable
-from broker.shares.calls import Call, Peers, called_back
-from broker.shares.table import QueueTable
+from broker.shares.base.peers import PeerCall, Peers, called_back
+from broker.shares.delivery.table import QueueTable
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
@@ -80,11 +80,11 @@ class GroupPositions:
         self._partitions = partitions
         self._image = image
         self._peers = peers
-        self._search = Call(peers, "restore.groups", _Search, list[PresentGroup], self._serve_search)
-        self._bounds = Call(peers, "restore.bounds", list[bytes], list[tuple[bytes, int, int]], self._serve_bounds)
-        self._kept = Call(peers, "restore.kept", list[bytes], list[tuple[bytes, Kept]], self._serve_kept)
-        self._change_group = Call(peers, "restore.group", _GroupChange, bool, self._serve_group)
-        self._change_queue = Call(peers, "restore.queue", _QueueChange, bool, self._serve_queue)
+        self._search = PeerCall(peers, "restore.groups", _Search, list[PresentGroup], self._serve_search)
+        self._bounds = PeerCall(peers, "restore.bounds", list[bytes], list[tuple[bytes, int, int]], self._serve_bounds)
+        self._kept = PeerCall(peers, "restore.kept", list[bytes], list[tuple[bytes, Kept]], self._serve_kept)
+        self._change_group = PeerCall(peers, "restore.group", _GroupChange, bool, self._serve_group)
+        self._change_queue = PeerCall(peers, "restore.queue", _QueueChange, bool, self._serve_queue)
 
     async def readers(self, topic: str, removes_members: bool = False) -> list[PresentGroup]:
         coordinators = self._image().topics.get(GROUPS_TOPIC)

@@ -23,7 +23,7 @@ from broker.partition.copy_state import PROMOTED
 from broker.partition.partition import Partition
 from broker.partition.runs import RunTable
 from broker.partition.shares import Progress
-from broker.shares.calls import Call, Peers, called_back
+from broker.shares.base.peers import PeerCall, Peers, called_back
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
@@ -72,13 +72,13 @@ class ReplacedTopics:
         self._image = image
         self._peers = peers
         self._alive = alive
-        self._knows = Call(peers, "later.knows", bytes, bool, self._serve_knows)
-        self._read = Call(peers, "later.read", tuple[bytes, int], Chunk, self._serve_read)
-        self._writers = Call(peers, "later.writers", bytes, list[Writer], self._serve_writers)
-        self._queues = Call(peers, "later.queues", bytes, _Queues, self._serve_queues)
-        self._ends = Call(peers, "later.ends", tuple[list[bytes], None], list[Ends], self._serve_ends)
-        self._commits = Call(peers, "later.commits", tuple[list[bytes], tuple[str, int]], list[int], self._serve_commits)
-        self._readers = Call(peers, "later.readers", tuple[list[bytes], _Search], list[list[_Reader]], self._serve_readers)
+        self._knows = PeerCall(peers, "later.knows", bytes, bool, self._serve_knows)
+        self._read = PeerCall(peers, "later.read", tuple[bytes, int], Chunk, self._serve_read)
+        self._writers = PeerCall(peers, "later.writers", bytes, list[Writer], self._serve_writers)
+        self._queues = PeerCall(peers, "later.queues", bytes, _Queues, self._serve_queues)
+        self._ends = PeerCall(peers, "later.ends", tuple[list[bytes], None], list[Ends], self._serve_ends)
+        self._commits = PeerCall(peers, "later.commits", tuple[list[bytes], tuple[str, int]], list[int], self._serve_commits)
+        self._readers = PeerCall(peers, "later.readers", tuple[list[bytes], _Search], list[list[_Reader]], self._serve_readers)
 
     async def ends(self, topic_id: bytes) -> list[Ends]:
         return await self._ask_leaders(self._ends, self._topic(topic_id), None)
@@ -123,7 +123,7 @@ class ReplacedTopics:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID, "The topic has changed meanwhile; try again.")
         return topic
 
-    async def _ask_leaders(self, call: Call[tuple[list[bytes], _Q], list[_R]], topic: TopicImage | None, question: _Q) -> list[_R]:
+    async def _ask_leaders(self, call: PeerCall[tuple[list[bytes], _Q], list[_R]], topic: TopicImage | None, question: _Q) -> list[_R]:
         """One answer for each partition, with one call to each node."""
         groups = [one.group_id for one in topic.partitions] if topic is not None else []
         by_node: dict[int, list[bytes]] = {}

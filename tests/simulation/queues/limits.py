@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 
-from broker.shares.pace import ANSWER_MS_MAX
+from broker.shares.rates.lease import ANSWER_MS_MAX
 from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.cluster import GROUP
@@ -76,7 +76,7 @@ class LimitedDeliveries(Deliveries):
         for key, offset in newest.items():
             run = queue.ledger.waiting.find(offset)
             is_due = offset >= queue.ledger.end_offset if run is None else not run.due_ms and not run.cause
-            if key == served or not is_due or queue.holders([key]) != [-1]:
+            if key == served or not is_due or queue.scheduler.key_queues.holders([key]) != [-1]:
                 del self.passes[key]
                 continue
             self.passes[key] += 1
@@ -135,6 +135,6 @@ class LimitedCluster(OrderedCluster):
             context = process.member.shares.context
             self.counts["replaced"] += context.counts["replaced"]
             for queue in process.member.shares.table.queues():
-                held = list(queue._lines._held)
+                held = list(queue.scheduler.key_queues._held)
                 if held:
                     raise Broken(f"PlaceLeaked: offsets {held} of {queue.partition.topic}-{queue.partition.index} in an empty queue")

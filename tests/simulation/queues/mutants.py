@@ -6,12 +6,12 @@ from collections import deque
 
 from broker.partition.runs import Run
 from broker.partition.shares import Change
-from broker.shares.ledger import Ledger
-from broker.shares.lines import Lines
-from broker.shares.memos import Memos
-from broker.shares.order import KeyOrder
-from broker.shares.queues import PartitionQueues
-from broker.shares.settings import ShareSettings
+from broker.shares.base.settings import ShareSettings
+from broker.shares.delivery.partition_queues import PartitionQueues
+from broker.shares.keys.key_queues import KeyQueues
+from broker.shares.keys.key_scheduler import KeyScheduler
+from broker.shares.state.ledger import Ledger
+from broker.shares.state.letter_history import LetterHistory
 from chronik._kafka.errors import ErrorCode
 from tests.simulation.mutation import Mutant
 
@@ -42,7 +42,7 @@ QUEUE_MUTANTS = {
 
 
 def _freed_before_the_commit():
-    return [(KeyOrder, "free_places", lambda order: order._free(order._ledger.take_ended(), ErrorCode.NONE))]
+    return [(KeyScheduler, "free_slots", lambda order: order._free(order._ledger.take_ended(), ErrorCode.NONE))]
 
 
 def _scan_skips_failed_records():
@@ -74,7 +74,7 @@ def _delivery_frees_the_key():
 
 
 def _lines_never_move():
-    return [(Lines, "_place", lambda *_: None)]
+    return [(KeyQueues, "_relist", lambda *_: None)]
 
 
 ORDER_MUTANTS = {
@@ -104,7 +104,7 @@ def _neighbour_is_cancelled():
 
 
 def _hastened_job_is_dropped():
-    return [(Ledger, "hasten", lambda ledger, first, stop, _: ledger.cancel(first, stop)[0])]
+    return [(Ledger, "run_now", lambda ledger, first, stop, _: ledger.cancel(first, stop)[0])]
 
 
 _SHORT = {"nodes": 3, "event_seconds": 8}
@@ -117,12 +117,12 @@ OPERATOR_MUTANTS = {
 
 
 def _copies_are_for_all_groups():
-    original = Memos.jobs_in
+    original = LetterHistory.jobs_in
 
-    def jobs_in(memos, run, copies, group):
-        return original(memos, run, deque(one._replace(group=group) for one in copies), group)
+    def jobs_in(history, run, copies, group):
+        return original(history, run, deque(one._replace(group=group) for one in copies), group)
 
-    return [(Memos, "jobs_in", jobs_in)]
+    return [(LetterHistory, "jobs_in", jobs_in)]
 
 
 def _closed_only_on_the_leader():
@@ -139,9 +139,9 @@ def _closed_only_on_the_leader():
 
 _SHORT = {"nodes": 3, "event_seconds": 8}
 LETTER_MUTANTS = {
-    "letters: a ticket can be used again": Mutant(lambda: [(Memos, "_redeem", lambda *_: True)], "LetterRunsTwice", options=_SHORT),
-    "letters: tickets are not replicated": Mutant(lambda: [(Memos, "take", lambda *_: [])], "LetterRunsTwice", 2, _SHORT),
-    "letters: no ticket is valid": Mutant(lambda: [(Memos, "_redeem", lambda *_: False)]),
+    "letters: a ticket can be used again": Mutant(lambda: [(LetterHistory, "_is_first_copy", lambda *_: True)], "LetterRunsTwice", options=_SHORT),
+    "letters: tickets are not replicated": Mutant(lambda: [(LetterHistory, "take", lambda *_: [])], "LetterRunsTwice", 2, _SHORT),
+    "letters: no ticket is valid": Mutant(lambda: [(LetterHistory, "_is_first_copy", lambda *_: False)]),
     "letters: a copy is for all groups": Mutant(_copies_are_for_all_groups, "LetterRunsInAnotherGroup", options=_SHORT),
     "letters: the next letter is closed, too": Mutant(_neighbour_is_cancelled, "LostLetter", options=_SHORT),
     "letters: closing is not replicated": Mutant(_closed_only_on_the_leader),

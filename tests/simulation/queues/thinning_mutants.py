@@ -5,7 +5,7 @@ from __future__ import annotations
 from broker.backup.saving import Cut
 from broker.partition.cleaning.thinning import Thinning
 from broker.remote.pins import Pins
-from broker.shares import keeping, thinning
+from broker.shares.retention import holds, thinning
 from tests.simulation.mutation import Mutant
 
 
@@ -18,7 +18,7 @@ def _unread_jobs_go():
     original = thinning._ranges_below
     return [
         (thinning, "_ranges_below", lambda offset, pages, _: original(offset, pages, offset)),
-        (keeping, "_thinning_end", lambda partition, holders, offset: offset),
+        (holds, "_thinning_end", lambda partition, holders, offset: offset),
     ]
 
 

@@ -35,8 +35,8 @@ from broker.partition.context import PartitionContext
 from broker.security.session import Session
 from broker.serving.broker import QuorumStatus, ReplicaSize
 from broker.settings import broker_settings
-from broker.shares.calls import Peers
-from broker.shares.context import ShareContext
+from broker.shares.base.context import ShareContext
+from broker.shares.base.peers import Peers
 from broker.shares.service import ShareService
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol.api_keys import APIS

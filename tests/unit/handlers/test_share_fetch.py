@@ -130,7 +130,7 @@ def test_an_added_partition_is_read_from_its_beginning():
 
 @pytest.mark.slow
 def test_large_batches_of_many_partitions_are_not_all_in_memory(monkeypatch):
-    monkeypatch.setattr("broker.shares.loading.WINDOWS_BYTES", 50_000)
+    monkeypatch.setattr("broker.shares.reading.loader.WINDOWS_BYTES", 50_000)
     bench = Bench(partitions=40)
     member, windows = bench.join(), bench.process.member.shares.context.windows
     member.fetch(partitions=range(40))

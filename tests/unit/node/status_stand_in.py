@@ -22,8 +22,8 @@ from broker.replicas.copying import Copy
 from broker.replicas.retention import Deleted, TopicLogs
 from broker.settings import broker_settings
 from broker.settings.live import LiveSettings
-from broker.shares.held import Held
-from broker.shares.jobs import Jobs
+from broker.shares.delivery.counts import JobCounts
+from broker.shares.retention.held import Held
 from raft.api import ReplicaStatus
 from raft.core.core import Role
 from raft.core.membership import Membership
@@ -134,12 +134,12 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     meta = SimpleNamespace(snapshot_size=77)
     lags = [PartitionLag("orders", number, 5, 9, 4, age_ms, "ok") for number, age_ms in ((0, 1500), (1, None))]
     watch = SimpleNamespace(groups={"billing": GroupLag("billing", "Stable", "stalled", 8, 1500, tuple(lags))})
-    jobs = (PartitionLag("jobs", 0, 0, 5, 5, 0, "stopped", Jobs(due=2, delayed=3)),)
+    jobs = (PartitionLag("jobs", 0, 0, 5, 5, 0, "stopped", JobCounts(due=2, delayed=3)),)
     watch.groups["mail"] = GroupLag("mail", "Empty", "stopped", 5, 0, jobs, (Waiting("jobs", "no_members", 2),))
     watch.group_counts, watch.member_counts = {("consumer", "Stable"): 1}, {("consumer", "Stable"): 3}
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
     cleaning = SimpleNamespace(topics={"orders": Compacted(3, 1, 800, 1.5, 6_000)})
-    queue = SimpleNamespace(group="mail", partition=SimpleNamespace(topic="jobs"), jobs=lambda: Jobs(delayed=3))
+    queue = SimpleNamespace(group="mail", partition=SimpleNamespace(topic="jobs"), jobs=lambda: JobCounts(delayed=3))
     parts = {
         "mirrors": SimpleNamespace(running={}),
         "restores": SimpleNamespace(standings={}),
@@ -150,7 +150,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
         "consumer_lag": watch,
         "shares": SimpleNamespace(sessions=(), context=SimpleNamespace(counts=Counter()), table=SimpleNamespace(queues=lambda: [queue])),
     }
-    parts["shares"].keeper = SimpleNamespace(held={"jobs": Held("jobs", 700, 600, ["open letters"])})
+    parts["shares"].holds = SimpleNamespace(held={"jobs": Held("jobs", 700, 600, ["open letters"])})
     idle = SimpleNamespace(leading=list)
     parts |= {"coordination": SimpleNamespace(groups=idle), "transactions": SimpleNamespace(service=SimpleNamespace(coordinators=idle))}
     node.progress.member = SimpleNamespace(meta_group=group, meta=meta, driver=driver, memory_parts=lambda: {"log cache": (3, 8)}, **parts)

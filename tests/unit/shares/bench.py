@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from broker.metadata.operations.operations import NewTopic
+from broker.shares.reports.position import position_of
 from chronik._kafka.protocol._generated.describe_share_group_offsets import DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest
@@ -118,7 +119,7 @@ class Bench:
         return Member(self, name)
 
     def jobs(self):
-        return self.result(lambda done: done(self.process.member.shares.table.led(self.partition()).queues["g"].position().jobs))
+        return self.result(lambda done: done(position_of(self.process.member.shares.table.led(self.partition()).queues["g"]).jobs))
 
     def positions(self):
         """(start offset, lag) of each partition."""

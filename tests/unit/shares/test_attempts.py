@@ -60,7 +60,7 @@ def test_only_calls_that_fail_or_crash_count(seed):
 
 
 def test_before_the_upgrade_is_finalized_deliveries_count_and_no_ending_is_stored(monkeypatch):
-    monkeypatch.setattr("broker.shares.context.is_finalized", lambda *_: False)
+    monkeypatch.setattr("broker.shares.base.context.is_finalized", lambda *_: False)
     bench = queue(2)
     handler = Handler(bench, "a")
     assert handler.take() == dict.fromkeys((0, 1), (1, Ending.UNKNOWN))

@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from broker.shares.dead_letters import AUTO_CREATE, ENABLE
+from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.dead_letters.writer import AUTO_CREATE
 from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
@@ -39,14 +40,14 @@ def test_records_wait_for_their_topic_through_a_crash_and_fit_into_it():
     bench.produce(value=Random(1).randbytes(2000))
     reject(bench, 11)
     bench.restart()
-    bench.create("dlq.g", {ENABLE: "true", "max.message.bytes": "1000"})
+    bench.create("dlq.g", {TAKES_LETTERS: "true", "max.message.bytes": "1000"})
     bench.wait(5000)
     letters = bench.records("dlq.g")
     assert [one.value for one in letters] == [b"v"] * 10 + [b"x" * 2000, None] and ("trace", b"7") in letters[0].headers
     assert bench.positions() == [(12, 0)] and bench.process.node.base.troubles.counts()["dead_letter_without_value"] == 1
 
 
-@pytest.mark.parametrize(("name", "configs", "text"), [("other", {ENABLE: "true"}, "does not begin with"), ("dlq.g", {}, ENABLE)])
+@pytest.mark.parametrize(("name", "configs", "text"), [("other", {TAKES_LETTERS: "true"}, "does not begin with"), ("dlq.g", {}, TAKES_LETTERS)])
 def test_a_topic_needs_prefix_and_consent(name, configs, text, caplog):
     bench = Bench({NAME: name})
     bench.create(name, configs)
@@ -67,7 +68,7 @@ def test_health_shows_letters_that_wait():
 
     def is_shown():
         node.base.troubles.tick(node.base.clock.now_ms())
-        return any(one.code == "queue_blocked" and ENABLE in one.reason for one in node.health.own_problems())
+        return any(one.code == "queue_blocked" and TAKES_LETTERS in one.reason for one in node.health.own_problems())
 
     bench.until(is_shown)
     bench.configure({NAME: ""})

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from broker.shares.table import GROUP_BYTES, RUN_BYTES
+from broker.shares.delivery.table import GROUP_BYTES, RUN_BYTES
 from chronik._jobs.delays import DELIVER_AT, TIME_MS_MAX, due_time_ms
 from chronik._kafka.records.reader import read_batches
 from chronik._kafka.sharing import Verdict

@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from broker.shares.context import EXPIRED
-from broker.shares.cutting import OpenBatch
-from broker.shares.dead_letters import ENABLE
-from broker.shares.freshness import Freshness
-from broker.shares.jobs import Jobs
+from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.base.context import EXPIRED
+from broker.shares.base.metadata_sync import MetadataSync
+from broker.shares.delivery.counts import JobCounts
+from broker.shares.reading.open_batch import OpenBatch
 from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
@@ -31,7 +31,7 @@ def test_a_late_start_has_current_settings_and_skips_nothing_since_the_first_fet
     bench = Bench({"share.auto.offset.reset": "latest"})
     bench.produce()
     member = bench.join()
-    monkeypatch.setattr(Freshness, "wait", cut_off)
+    monkeypatch.setattr(MetadataSync, "wait", cut_off)
     assert not member.fetch()
     bench.produce()
     bench.configure({"share.auto.offset.reset": reset})
@@ -41,20 +41,20 @@ def test_a_late_start_has_current_settings_and_skips_nothing_since_the_first_fet
 
 def test_nothing_is_dropped_while_the_settings_may_be_stale(monkeypatch):
     bench = Bench(topic={"retention.ms": "3000"}, broker=OFTEN)
-    bench.create("dlq.g", {ENABLE: "true"})
+    bench.create("dlq.g", {TAKES_LETTERS: "true"})
     bench.produce(2)
     member = bench.join()
     member.fetch()
-    monkeypatch.setattr(Freshness, "wait", cut_off)
+    monkeypatch.setattr(MetadataSync, "wait", cut_off)
     member.acknowledge((0, 1, Verdict.REJECT, Verdict.RELEASE))
     bench.wait(8000)
     bench.configure({"errors.deadletterqueue.topic.name": "dlq.g", "share.retention.hold.enable": "true"})
     monkeypatch.undo()
     bench.wait(3000)
-    assert len(bench.records("dlq.g")) == 1 and bench.jobs() == Jobs(due=1, dead=1, retrying=1, failed=2)
+    assert len(bench.records("dlq.g")) == 1 and bench.jobs() == JobCounts(due=1, dead=1, retrying=1, failed=2)
     bench.configure({"share.retention.hold.enable": "false"})
     bench.wait(5000)
-    assert bench.process.node.base.troubles.counts()["queue_records_lost"] == 1 and bench.jobs() == Jobs(dead=1, lost=1, failed=2)
+    assert bench.process.node.base.troubles.counts()["queue_records_lost"] == 1 and bench.jobs() == JobCounts(dead=1, lost=1, failed=2)
 
 
 def test_deleting_the_records_of_a_group_that_holds_retention_is_no_problem_in_health():
@@ -63,7 +63,7 @@ def test_deleting_the_records_of_a_group_that_holds_retention_is_no_problem_in_h
     bench.join().fetch(max_records=1)
     partition = DeleteRecordsPartition(partition_index=0, offset=3)
     bench.call(DeleteRecordsRequest(topics=[DeleteRecordsTopic(name="jobs", partitions=[partition])], timeout_ms=5000))
-    assert bench.jobs() == Jobs(locked=1, lost=2)
+    assert bench.jobs() == JobCounts(locked=1, lost=2)
     assert not bench.process.node.base.troubles.counts().get("queue_records_lost")
 
 
@@ -74,7 +74,7 @@ def test_a_poison_job_repeats_few_others():
     while offsets := list(member.fetch()):
         runs += len(offsets)
         assert not member.acknowledge((offsets[0], offsets[-1], Verdict.RELEASE if 2222 in offsets else Verdict.ACCEPT))
-    assert runs <= 5001 + 500 + 125 + 31 + 7 and bench.jobs() == Jobs(dead=1, done=4999, failed=664)
+    assert runs <= 5001 + 500 + 125 + 31 + 7 and bench.jobs() == JobCounts(dead=1, done=4999, failed=664)
 
 
 def test_acknowledgements_do_not_count_towards_retention_bytes():
@@ -89,7 +89,7 @@ def test_acknowledgements_do_not_count_towards_retention_bytes():
     bench.wait(2000)
     bench.restart()
     bench.wait(2000)
-    assert sum(one.size_bytes for one in bench.partition().segments()) > 40_000 and bench.jobs() == Jobs(due=2, done=400)
+    assert sum(one.size_bytes for one in bench.partition().segments()) > 40_000 and bench.jobs() == JobCounts(due=2, done=400)
     bench.produce(value=bytes(30_000))
     bench.until(lambda: bench.jobs().lost)
 
@@ -102,7 +102,7 @@ def test_status_and_age_leave_out_delayed_jobs():
     member.acknowledge((1, 1, Verdict.ACCEPT))
     bench.wait(12_000)
     (report,) = bench.watched().partitions
-    assert (report.status, report.lag_ms, report.jobs) == ("ok", 0, Jobs(delayed=1, unreadable_times=1, done=1))
+    assert (report.status, report.lag_ms, report.jobs) == ("ok", 0, JobCounts(delayed=1, unreadable_times=1, done=1))
     assert (bench.watched().status, [one.code for one in bench.watched().problems]) == ("failing", ["queue_time_unreadable"])
     bench.wait(4000)
     assert bench.watched().partitions[0].status == "ok"
@@ -161,7 +161,7 @@ def test_jobs_in_an_added_partition_are_due_before_it_is_read():
     bench = grown_without_members()
     bench.wait(1000)
     found = bench.watched()
-    assert (found.status, found.lag) == ("stopped", 3) and found.partitions[1].jobs == Jobs(due=3) and found.lag_ms >= 1000
+    assert (found.status, found.lag) == ("stopped", 3) and found.partitions[1].jobs == JobCounts(due=3) and found.lag_ms >= 1000
 
 
 def test_jobs_that_expire_in_an_added_partition_are_counted_as_lost():
@@ -169,5 +169,5 @@ def test_jobs_that_expire_in_an_added_partition_are_counted_as_lost():
     bench.until(lambda: bench.partition(index=1).log_start_offset == 3)
     before = [one.jobs for one in bench.watched().partitions]
     assert not bench.join("b").fetch(partitions=(1,))
-    assert [one.jobs for one in bench.watched().partitions] == before == [Jobs(), Jobs(lost=3)]
+    assert [one.jobs for one in bench.watched().partitions] == before == [JobCounts(), JobCounts(lost=3)]
     assert bench.process.member.shares.context.counts["lost"] == 3

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from broker.partition.partition import Partition
-from broker.shares.lines import Lines
-from broker.shares.rounds import TURNS_MAX
+from broker.shares.keys.key_queues import KeyQueues
+from broker.shares.keys.round_robin import TURNS_MAX
 from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.builder import build_batch
@@ -169,7 +169,7 @@ def test_bursts_are_not_read_again_for_each_job(batch_records, monkeypatch):
         for _ in range(burst // batch_records):
             bench.process.clock.run(lambda batch=batches: bench.partition().append(memoryview(bytearray(batch)), -1, lambda _: None))
         bench.until(lambda end=(key + 1) * burst: bench.partition().high_watermark == end)
-    monkeypatch.setattr("broker.shares.loading.READ_BYTES_MAX", 50_000)
+    monkeypatch.setattr("broker.shares.reading.loader.READ_BYTES_MAX", 50_000)
     reads = []
     read = Partition.read
     monkeypatch.setattr(Partition, "read", lambda *arguments: reads.append(arguments[1]) or read(*arguments))
@@ -186,14 +186,14 @@ def test_bursts_are_not_read_again_for_each_job(batch_records, monkeypatch):
 def test_no_key_waits_for_more_than_two_rounds(key_count):
     random = Random(key_count)
     keys = [b"%d" % key for key in range(key_count) for _ in range(random.choice((1, 5, 60)))]
-    lines = Lines(places=3)
+    lines = KeyQueues(slots=3)
     lines.enter(0, keys)
     left = Counter(keys)
     served_at = dict.fromkeys(left, 0)
     turns_in_a_round = min(max(key_count // 100, 1), TURNS_MAX)
     for number in range(len(keys)):
         (offset,) = lines.take_turns(1)
-        lines.let_go(range(offset, offset + 1))
+        lines.release(range(offset, offset + 1))
         assert number - served_at[keys[offset]] <= (turns_in_a_round + 2) * key_count
         served_at[keys[offset]] = number
     assert (lines.take_turns(1), lines.waiting, lines.size_bytes) == ([], 0, 0)

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from broker.partition.partition import Partition
-from broker.shares import loading
-from broker.shares.large_reads import LargeReads
-from broker.shares.sessions import IN_TURN_EVERY_MS
+from broker.shares.base.large_reads import LargeReads
+from broker.shares.delivery.sessions import IN_TURN_EVERY_MS
+from broker.shares.reading import loader
 from chronik._kafka.errors import ErrorCode, KafkaError
 from tests.unit.shares.bench import Bench
 
@@ -23,8 +23,8 @@ GZIP = 1
 @pytest.fixture
 def bench(monkeypatch):
     """One batch in each partition, on the disk. The limits are scaled down, so that it counts as large."""
-    monkeypatch.setattr(loading, "LARGE_BYTES", BATCH_BYTES // 2)
-    monkeypatch.setattr(loading, "WINDOWS_BYTES", BATCH_BYTES)
+    monkeypatch.setattr(loader, "LARGE_BYTES", BATCH_BYTES // 2)
+    monkeypatch.setattr(loader, "WINDOWS_BYTES", BATCH_BYTES)
     bench = Bench(partitions=PARTITIONS)
     for index in range(PARTITIONS):
         bench.produce(RECORDS, value=Random(index).randbytes(BATCH_BYTES // RECORDS), index=index)
@@ -88,7 +88,7 @@ def test_a_search_that_must_wait_gives_up_its_turn(bench, monkeypatch):
     first, second = bench.join("a"), bench.join("b")
     assert len(first.fetch(max_wait_ms=100)) == RECORDS
     bench.produce(1, value=Random(0).randbytes(BATCH_BYTES), codec=GZIP)
-    monkeypatch.setattr(loading, "_expander", lambda context: refuse)
+    monkeypatch.setattr(loader, "_expander", lambda context: refuse)
     assert not first.fetch(max_wait_ms=20)
     assert refused
     assert len(second.fetch(partitions=(1,), max_wait_ms=100)) == RECORDS

@@ -4,12 +4,13 @@ import pytest
 
 from broker.coordinator.groups.lag import LagStatus
 from broker.node.health.share_metrics import waiting_metrics
-from broker.partition.shares import MEMOS_MAX, Change, Memo, MemoKind, ShareCommand, ShareLog
-from broker.shares.dead_letters import ENABLE
-from broker.shares.jobs import Jobs, Position
-from broker.shares.memos import Memos
-from broker.shares.table import RUN_BYTES, SWEEP_MS
-from broker.shares.trend import FAILING_MS, OLD_POINTS, RECENT_POINTS, Trend
+from broker.partition.shares import HISTORY_MAX, Change, LetterEvent, LetterEventKind, ShareCommand, ShareLog
+from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.delivery.counts import JobCounts
+from broker.shares.delivery.table import RUN_BYTES, SWEEP_MS
+from broker.shares.reports.position import Position
+from broker.shares.reports.trend import FAILING_MS, OLD_POINTS, RECENT_POINTS, Trend
+from broker.shares.state.letter_history import LetterHistory
 from chronik._jobs.dead_letters import LETTER_HOLD, MESSAGE_HEADER, resent, with_deduplication_id
 from chronik._jobs.queries import LetterAction, LetterState
 from chronik._jobs.settings import PAUSED_TOPICS
@@ -23,7 +24,7 @@ from wal.logs.store import WalStore
 
 def with_letters(count, topic=None, broker=None):
     bench = Bench({"errors.deadletterqueue.topic.name": "dlq.g"}, broker=broker)
-    bench.create("dlq.g", {ENABLE: "true", **(topic or {})})
+    bench.create("dlq.g", {TAKES_LETTERS: "true", **(topic or {})})
     bench.produce(count)
     member = bench.join()
     member.fetch()
@@ -114,13 +115,13 @@ def test_a_record_that_inherits_the_headers_of_a_copy_is_a_job():
 
 
 def test_leader_and_replicas_keep_the_same_last_memos():
-    memos, log, restored = Memos([]), ShareLog(), ShareLog()
+    history, log, restored = LetterHistory([]), ShareLog(), ShareLog()
     for number in range(1, 12):
         for ticket in range(1000 * number, 1000 * number + 1000):
-            memos.add(Memo(MemoKind.TICKET, ticket))
-        log.apply(ShareCommand(number, False, [], {"g": Change(0, [], memos=memos.take(whole=False))}))
+            history.add(LetterEvent(LetterEventKind.COPY_SEEN, ticket))
+        log.apply(ShareCommand(number, False, [], {"g": Change(0, [], history=history.take(whole=False))}))
     restored.restore(log.capture())
-    assert restored.groups["g"].memos == memos.take(whole=True) and len(log.groups["g"].memos) == MEMOS_MAX
+    assert restored.groups["g"].history == history.take(whole=True) and len(log.groups["g"].history) == HISTORY_MAX
 
 
 def test_a_paused_group_without_members_is_not_stopped():
@@ -152,7 +153,7 @@ def test_a_group_whose_jobs_only_retry_is_failing():
 def test_retries_of_celery_are_no_successes_and_the_history_is_bounded():
     trend = Trend()
     for step in range(5000):
-        trend.observe({("jobs", 0): Position(lag=1, jobs=Jobs(retrying=1, done=step), repeated=step)}, 5000 * step, 5000 * step)
+        trend.observe({("jobs", 0): Position(lag=1, jobs=JobCounts(retrying=1, done=step), repeated=step)}, 5000 * step, 5000 * step)
     points = trend.points()
     assert trend.is_failing("jobs", 5000 * 5000) and points[-1][1:] == (0, 4999, 0)
     assert len(points) == OLD_POINTS + RECENT_POINTS and points[-1].wall_ms - points[0].wall_ms > 3 * 3_600_000

@@ -8,9 +8,9 @@ import pytest
 from broker.partition.runs import Run
 from broker.partition.shares import Change, Progress, ShareCommand, ShareLog
 from broker.settings.groups import GroupSettings
-from broker.shares.acknowledgements import Acknowledgement
-from broker.shares.ledger import Ledger
-from broker.shares.settings import ShareSettings
+from broker.shares.base.settings import ShareSettings
+from broker.shares.state.acknowledgements import Acknowledgement
+from broker.shares.state.ledger import Ledger
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.sharing import Verdict
 from tests.examples import examples
@@ -44,7 +44,7 @@ def test_runs_and_their_replay_agree_with_a_table_of_records(seed):
                 if verdict != Verdict.RELEASE or failures[offset] == 5:
                     del failures[offset]
         for dead in list(ledger.waiting.dead_runs()):
-            ledger.bury(dead.first, dead.stop)
+            ledger.finish_dead(dead.first, dead.stop)
         whole, paged = random.random() < 0.1, number > 30
         log.apply(ShareCommand(number, whole, [], {"g": ledger.take_change(whole, paged)}, paged))
         log.restore(log.capture())

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from broker.partition.runs import Run
-from broker.shares.dead_letters import ENABLE
-from broker.shares.reasons import ENTRY_BYTES, Reasons
+from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.base.reasons import ENTRY_BYTES, ReasonCache
 from chronik._jobs.dead_letters import MESSAGE_HEADER
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import DELAY_MS_MAX, REASON_BYTES_MAX, Verdict, shortened
@@ -23,7 +23,7 @@ def messages(bench):
 
 def test_a_reason_becomes_the_message_of_its_own_letters():
     bench = Bench(LETTERS)
-    bench.create("dlq.g", {ENABLE: "true"})
+    bench.create("dlq.g", {TAKES_LETTERS: "true"})
     bench.produce(5)
     member = bench.join()
     member.fetch()
@@ -41,7 +41,7 @@ def test_a_reason_becomes_the_message_of_its_own_letters():
 )
 def test_a_reason_never_costs_a_letter_its_value(value_bytes, keeps_value, lengths):
     bench, random = Bench(LETTERS), Random(1)
-    bench.create("dlq.g", {ENABLE: "true", "max.message.bytes": "5000"})
+    bench.create("dlq.g", {TAKES_LETTERS: "true", "max.message.bytes": "5000"})
     value = random.randbytes(value_bytes)
     bench.produce(value=value)
     member = bench.join()
@@ -59,7 +59,7 @@ def test_a_new_leader_writes_the_standard_message():
     member.fetch()
     assert not member.acknowledge((0, 0, Verdict.REJECT, {"reason": "forgotten"}))
     bench.restart()
-    bench.create("dlq.g", {ENABLE: "true"})
+    bench.create("dlq.g", {TAKES_LETTERS: "true"})
     assert messages(bench) == [STANDARD]
 
 
@@ -85,7 +85,7 @@ def test_a_long_reason_keeps_both_ends_and_whole_characters():
 
 
 def test_the_oldest_reasons_make_room():
-    reasons = Reasons(2 * (ENTRY_BYTES + 1))
+    reasons = ReasonCache(2 * (ENTRY_BYTES + 1))
     reasons.add("stuck", range(2), b"a")
     reasons.add("other", range(1), b"b")
     assert reasons.find("stuck", [Run(0, 2)]) == {1: b"a"}

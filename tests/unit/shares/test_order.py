@@ -3,10 +3,10 @@
 import pytest
 
 from broker.partition.commands import CommandQueue
-from broker.shares import loading
-from broker.shares.context import KEY_LIMIT
-from broker.shares.cutting import OpenBatch
-from broker.shares.jobs import Jobs
+from broker.shares.base.context import KEY_LIMIT
+from broker.shares.delivery.counts import JobCounts
+from broker.shares.reading import loader
+from broker.shares.reading.open_batch import OpenBatch
 from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
@@ -57,7 +57,7 @@ def test_a_key_has_one_record_in_flight_and_other_keys_go_on(codec):
     one, other = bench.join(), bench.join("b")
     assert get(one) == [0, 2, 3, 4]
     assert get(other) == []
-    assert bench.jobs() == Jobs(locked=4, behind_key=3, hot_key_records=2, hot_key_offset=1)
+    assert bench.jobs() == JobCounts(locked=4, behind_key=3, hot_key_records=2, hot_key_offset=1)
     assert get(one, (2, ACCEPT)) == [5]
     assert not one.acknowledge((0, 0, ACCEPT))
     assert get(other) == [1]
@@ -172,7 +172,7 @@ def test_deleted_records_do_not_free_a_key_that_a_member_has():
     assert get(member, (1, RELEASE)) == []
     delete_below(bench, 4)
     assert get(member) == [5]
-    assert bench.jobs() == Jobs(locked=2, lost=3, behind_key=1, hot_key_records=1, hot_key_offset=4, failed=1)
+    assert bench.jobs() == JobCounts(locked=2, lost=3, behind_key=1, hot_key_records=1, hot_key_offset=4, failed=1)
     assert get(member, (0, ACCEPT)) == [4]
 
 
@@ -187,7 +187,7 @@ def test_compaction_takes_records_out_of_a_line():
     bench.wait(15_000)
     assert get(member) == [5]
     assert get(member, (0, ACCEPT)) == [4]
-    assert bench.jobs() == Jobs(locked=3, done=1)
+    assert bench.jobs() == JobCounts(locked=3, done=1)
 
 
 def test_a_reset_begins_the_order_again():
@@ -199,7 +199,7 @@ def test_a_reset_begins_the_order_again():
     partitions = [alter.AlterShareGroupOffsetsRequestPartition(partition_index=0, start_offset=1)]
     topics = [alter.AlterShareGroupOffsetsRequestTopic(topic_name="jobs", partitions=partitions)]
     assert not bench.ask_coordinator(alter.AlterShareGroupOffsetsRequest(group_id="g", topics=topics)).error_code
-    assert bench.process.member.shares.context.lines_bytes == 0
+    assert bench.process.member.shares.context.key_queues_bytes == 0
     assert get(bench.join("b")) == [1]
 
 
@@ -249,7 +249,7 @@ def test_switching_off_delivers_all_that_waited(restarts):
         assert not member.acknowledge(*((offset, offset, ACCEPT) for offset in got if offset))
     assert bench.jobs().behind_key == 699
     bench.configure(OFF)
-    assert bench.jobs() == Jobs(due=699, locked=1, done=700)
+    assert bench.jobs() == JobCounts(due=699, locked=1, done=700)
     if restarts:
         bench.restart()
         member = bench.join()
@@ -293,7 +293,7 @@ def test_a_million_records_of_one_key_stop_no_other_key():
     member = bench.join()
     assert get(member, max_wait_ms=20_000) == [0]
     assert get(member, max_wait_ms=20_000) == [1_000_000]
-    assert bench.jobs() == Jobs(locked=2, behind_key=999_999, hot_key_records=999_999, hot_key_offset=1)
+    assert bench.jobs() == JobCounts(locked=2, behind_key=999_999, hot_key_records=999_999, hot_key_offset=1)
     assert get(member, (0, ACCEPT)) == [1]
     assert bench.partition().shares.run_count() <= 100
 
@@ -301,7 +301,7 @@ def test_a_million_records_of_one_key_stop_no_other_key():
 @pytest.mark.parametrize("limits", [{"WAITING_MAX": 1000}, {"NODE_BYTES": 8000, "FREE_BYTES": 8000}])
 def test_beyond_the_limit_health_names_the_key_by_a_record(limits, monkeypatch, caplog):
     for name, value in limits.items():
-        monkeypatch.setattr(f"broker.shares.order.{name}", value)
+        monkeypatch.setattr(f"broker.shares.keys.key_scheduler.{name}", value)
     bench = Bench(ON)
     send(bench, ["secret"] * 1500 + ["b"])
     member = bench.join()
@@ -325,11 +325,11 @@ def test_a_busy_node_waits_for_the_keys_and_an_unreadable_batch_is_reported(erro
         original(job, *arguments)
         job._expand = refuse
 
-    original = loading._Opening.__init__
+    original = loader._Opening.__init__
     bench = Bench(ON)
     send(bench, "aa", codec=4)
     member = bench.join()
-    monkeypatch.setattr(loading._Opening, "__init__", opening)
+    monkeypatch.setattr(loader._Opening, "__init__", opening)
     assert get(member, max_wait_ms=2000) == first
     monkeypatch.undo()
     assert get(member, max_wait_ms=2000) == ([] if first else [0])

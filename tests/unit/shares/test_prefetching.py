@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from broker.shares.ledger import RUNS_PER_STEP
-from broker.shares.sessions import RECONNECT_MS
+from broker.shares.delivery.sessions import RECONNECT_MS
+from broker.shares.state.ledger import RUNS_PER_STEP
 from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import PREFETCH, RECLAIM_MS, Verdict

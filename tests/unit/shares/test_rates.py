@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from broker.coordinator.groups.share.pacing import Pacer
+from broker.coordinator.groups.share.rate_limiter import RateLimiter
 from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE, Entry, Rate, entry_for, read_entries, read_rate
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
@@ -122,7 +122,7 @@ def test_a_topic_with_a_rate_is_not_passed_over_by_a_busy_one():
 
 
 def test_jobs_that_wait_for_a_lost_coordinator_are_not_ok(monkeypatch):
-    monkeypatch.setattr("broker.shares.permits.coordinator_of", lambda *_: -1)
+    monkeypatch.setattr("broker.shares.rates.requests.coordinator_of", lambda *_: -1)
     bench = Bench({RATE: "100/s"})
     send(bench, "ab")
     assert get(bench.join()) == []
@@ -133,12 +133,12 @@ def test_jobs_that_wait_for_a_lost_coordinator_are_not_ok(monkeypatch):
 def test_no_period_has_more_than_its_rate_however_partitions_ask(seed):
     random = Random(seed)
     rate = Rate(random.choice((1, 7, 100, 5000)), random.choice((1000, 60_000)))
-    pacer = Pacer(None)
+    rate_limiter = RateLimiter(None)
     now_ms, times = 0, []
     for _ in range(1000):
         now_ms += random.choice((0, 1, 20, rate.period_ms // 50, rate.period_ms if random.random() < 0.05 else 3))
         wanted = random.choice((1, 10, 1000))
-        grant = pacer.ask(bytes([random.randrange(4)]), wanted, rate, now_ms)
+        grant = rate_limiter.ask(bytes([random.randrange(4)]), wanted, rate, now_ms)
         assert 0 <= grant.jobs <= wanted and (grant.pause_ms > 0) == (grant.jobs < wanted)
         times += [now_ms] * grant.jobs
     assert most_in_a_period(times, rate.period_ms) <= rate.jobs
@@ -146,11 +146,11 @@ def test_no_period_has_more_than_its_rate_however_partitions_ask(seed):
 
 
 def test_a_partition_that_always_asks_second_gets_its_turn():
-    pacer, rate = Pacer(None), Rate(1, 1000)
+    rate_limiter, rate = RateLimiter(None), Rate(1, 1000)
     served = Counter()
     for now_ms in range(0, 50_000, 5000):
         for delay_ms, partition in enumerate((b"near", b"far")):
-            served[partition] += pacer.ask(partition, 1, rate, now_ms + delay_ms).jobs
+            served[partition] += rate_limiter.ask(partition, 1, rate, now_ms + delay_ms).jobs
     assert served == {b"near": 5, b"far": 5}
 
 

@@ -110,9 +110,9 @@ def act(bench, model, member, random):
 @pytest.mark.parametrize("seed", range(max(examples(4), 2)))
 def test_lists_and_actions_agree_with_a_model(seed, monkeypatch):
     monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 4)
-    monkeypatch.setattr("broker.shares.survey.SECTIONS_MAX", 3)
-    monkeypatch.setattr("broker.shares.ledger.HEADLINES_MAX", 3)
-    monkeypatch.setattr("broker.shares.queue.LOOK_AHEAD_RECORDS", 0)
+    monkeypatch.setattr("broker.shares.reports.job_scan.SECTIONS_MAX", 3)
+    monkeypatch.setattr("broker.shares.state.ledger.HEADLINES_MAX", 3)
+    monkeypatch.setattr("broker.shares.reading.intake.LOOK_AHEAD_RECORDS", 0)
     random, model = Random(seed), Model()
     bench = Bench({"share.delivery.count.limit": 10} | (ON if seed % 2 else {}))
     member = bench.join()

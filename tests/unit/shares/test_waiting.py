@@ -6,9 +6,8 @@ import pytest
 
 from broker.node.health.share_metrics import waiting_metrics
 from broker.node.parts.consumer_lag import Waiting
-from broker.shares import queues
-from broker.shares.jobs import Jobs
-from broker.shares.keeping import Keeper
+from broker.shares.delivery.counts import JobCounts
+from broker.shares.retention.holds import RetentionHolds
 from chronik._jobs.delays import DELIVER_AT
 from chronik._jobs.obstacles import Obstacle
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -90,7 +89,7 @@ def test_nothing_is_deleted_while_the_coordinator_of_a_holding_group_is_silent(m
         raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
 
     bench = Bench(HOLD, SHORT, OFTEN)
-    monkeypatch.setattr(Keeper, "_is_used", silent)
+    monkeypatch.setattr(RetentionHolds, "_is_used", silent)
     bench.produce()
     bench.wait(4000)
     assert bench.partition().log_start_offset == 0 and bench.process.node.base.troubles.counts()["queue_retention_waits"]
@@ -152,7 +151,7 @@ def test_the_limits_of_sessions_members_and_groups_are_named(monkeypatch):
     bench.beat("b", -1)
     member = bench.join()
     with monkeypatch.context() as patch:
-        patch.setattr(queues, "GROUPS_MAX", 0)
+        patch.setattr("broker.shares.delivery.partition_queues.GROUPS_MAX", 0)
         assert bench.watched().waiting == (Waiting("jobs", "group_limit", 2),)
     member.fetch(max_records=1)
     late = Member(bench, "late")
@@ -167,10 +166,10 @@ def test_jobs_that_are_delayed_while_no_member_runs_are_not_due():
         bench.produce(1500, {place: [(DELIVER_AT, b"%d" % (bench.wall_ms + delay_ms))] for place in range(1500)})
     bench.restart()
     bench.wait(8000)
-    assert (bench.watched().status, bench.jobs()) == ("ok", Jobs(delayed=3000))
+    assert (bench.watched().status, bench.jobs()) == ("ok", JobCounts(delayed=3000))
     bench.produce(2)
     bench.wait(4000)
-    assert (bench.watched().status, bench.jobs()) == ("stopped", Jobs(due=2, delayed=3000))
+    assert (bench.watched().status, bench.jobs()) == ("stopped", JobCounts(due=2, delayed=3000))
     assert finish(bench, 0) == [3000, 3001]
 
 
@@ -181,7 +180,7 @@ def test_kraft_ctl_explains_each_reason():
 
 
 def test_a_schedule_without_a_member_is_stopped_although_it_has_no_job(monkeypatch):
-    monkeypatch.setattr("broker.shares.watching.SCHEDULE_PREFIX", "g")
+    monkeypatch.setattr("broker.shares.reports.status.SCHEDULE_PREFIX", "g")
     bench = Bench()
     bench.create("g")
     bench.leader("g")

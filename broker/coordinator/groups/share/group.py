@@ -14,7 +14,7 @@ from typing import NamedTuple
 from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, StoredRecord, Surroundings
 from broker.coordinator.groups.records import ManagedKey, managed_record
 from broker.coordinator.groups.share.member import Assignment, ShareMember, Subscription
-from broker.coordinator.groups.share.pacing import Pacer
+from broker.coordinator.groups.share.rate_limiter import RateLimiter
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
 from broker.metadata.image import TopicImage
@@ -73,7 +73,7 @@ class ShareGroup(ManagedGroup):
         self.reserved = False
         self._memory_bytes = 0
         self._subscribers: dict[str, list[str]] = {}  # sorted member ids by topic
-        self._pacers: dict[str, Pacer] = {}
+        self._rate_limiters: dict[str, RateLimiter] = {}
         self._loaded_ms: int | None = None
 
     def load(self, records: Iterable[StoredRecord]) -> None:
@@ -105,11 +105,11 @@ class ShareGroup(ManagedGroup):
     def memory_bytes(self) -> int:
         return self._memory_bytes
 
-    def pacer(self, topic: str) -> Pacer:
+    def rate_limiter(self, topic: str) -> RateLimiter:
         """That of the rate for one topic, or with "" that of the whole group."""
-        if topic not in self._pacers:
-            self._pacers[topic] = Pacer(self._loaded_ms)
-        return self._pacers[topic]
+        if topic not in self._rate_limiters:
+            self._rate_limiters[topic] = RateLimiter(self._loaded_ms)
+        return self._rate_limiters[topic]
 
     def _setting(self, name: str) -> int:
         return GroupSettings(self.surroundings.image().group_configs.get(self.group_id), self.surroundings.settings).number(name)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
 from broker.memory import text_bytes
-from broker.settings.share_groups import BOOK_PREFIX
+from broker.settings.share_groups import INDEX_PREFIX
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 ID_CHARACTERS_MAX = 255
@@ -23,8 +23,8 @@ def check_ids(*ids: str) -> None:
     for one in ids:
         if not one.strip() or len(one) > ID_CHARACTERS_MAX:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"The ids of a share group and its members need 1 to {ID_CHARACTERS_MAX} characters.")
-        if one.startswith(BOOK_PREFIX):
-            raise KafkaError(ErrorCode.INVALID_REQUEST, f"Ids that begin with {BOOK_PREFIX} are reserved; choose another.")
+        if one.startswith(INDEX_PREFIX):
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"Ids that begin with {INDEX_PREFIX} are reserved; choose another.")
 
 
 class Subscription(NamedTuple):

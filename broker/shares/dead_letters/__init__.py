@@ -1,0 +1,1 @@
+"""Writes dead letters, and keeps the index of those that are open."""

@@ -1,0 +1,116 @@
+"""Holds all queues of one partition for one term of its leader, and turns their changes into commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from broker.metadata.levels import RELEASE_0_3, is_finalized
+from broker.partition.api import CommandResult
+from broker.partition.partition import Partition
+from broker.partition.runs import RunTable
+from broker.partition.shares import Progress, ShareCommand
+from broker.partition.waiters import FetchWaiters
+from broker.shares.base.context import ShareContext
+from broker.shares.delivery.queue import Owner, Queue
+from broker.shares.state.ledger import RUNS_PER_STEP, Ledger
+from chronik._kafka.errors import ErrorCode, KafkaError
+
+GROUPS_MAX = 200
+UNPAGED_RUNS_MAX = 100_000
+"""A partition has this limit until the upgrade is finalized. Version 0.2.0 has room for no more."""
+FREE_RUNS = 200
+"""A group with fewer runs goes on while others have reached the limit."""
+
+NewQueue = Callable[[str, Progress, Owner], Queue]
+"""Such a function makes the queue of a group, or a dead-letter index."""
+
+
+def _answer(done: Callable[[ErrorCode], None], result: CommandResult) -> None:
+    done(ErrorCode.NONE if result is CommandResult.APPLIED else ErrorCode.NOT_LEADER_OR_FOLLOWER)
+
+
+class PartitionQueues:
+    """Owns the queues of one partition. It implements `broker.partition.shares.Writer`, so it ends when the replica stops leading."""
+
+    def __init__(self, partition: Partition, context: ShareContext, has_dead: Callable[[Queue], None], new_queue: NewQueue) -> None:
+        self.partition = partition
+        self.context = context
+        self.waiters = FetchWaiters()
+        """These fetches wait for something other than new records."""
+        self.queues = {group: new_queue(group, stored, self) for group, stored in partition.shares.groups.items()}
+        self._new_queue = new_queue
+        self._has_dead = has_dead
+        """This function is told of each queue that has dying jobs."""
+        self._changed: dict[str, None] = {}
+        self._deleted: dict[str, None] = {}
+        partition.shares.lead(self)
+        for queue in self.queues.values():
+            queue.open = True
+            queue.inherited = True
+            if queue.ledger.waiting.dead:
+                has_dead(queue)
+
+    @property
+    def is_full(self) -> bool:
+        """No further group can begin."""
+        return len(self.queues) >= GROUPS_MAX or self.context.overfull
+
+    def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None], unfinished: RunTable | None = None) -> None:
+        """Let a group begin at `offset`. It gets no records until that is committed: the next leader could choose a later one. Raises KafkaError."""
+        if group not in self.queues and self.is_full:
+            raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
+        self._remove(group)
+        queue = self.queues[group] = self._new_queue(group, Progress(offset, unfinished or RunTable()), self)
+        if unfinished:
+            self.partition.shares.write_whole()  # a change has only the runs that the ledger has touched
+
+        def committed(error: ErrorCode) -> None:
+            queue.open = not error and self.queues.get(group) is queue
+            self.waiters.wake()
+            done(error)
+
+        self.write(group, committed)
+
+    def delete(self, group: str, done: Callable[[ErrorCode], None]) -> None:
+        self._remove(group)
+        self.write(group, done)
+
+    def _remove(self, group: str) -> None:
+        if (queue := self.queues.pop(group, None)) is not None:
+            queue.close()
+            self._deleted[group] = None
+
+    def _paged(self) -> bool:
+        return self.partition.shares.paged or is_finalized(self.context.image(), RELEASE_0_3)
+
+    def room(self, ledger: Ledger, has_members: bool) -> int:
+        """Return how many runs of new records the queue with this ledger may add now."""
+        full = self.context.crowded or (not self._paged() and sum(len(one.ledger.waiting) for one in self.queues.values()) >= UNPAGED_RUNS_MAX)
+        yields_to_jobs = self.context.indexes_are_full and not has_members
+        return FREE_RUNS - len(ledger.waiting) if full or yields_to_jobs else RUNS_PER_STEP
+
+    def write(self, group: str, done: Callable[[ErrorCode], None] | None = None) -> None:
+        """Replicate the changes of a group. `done` gets NONE when they are applied. After NOT_LEADER_OR_FOLLOWER they may still be committed."""
+        self._changed[group] = None
+        self._propose(done)
+        if (queue := self.queues.get(group)) is not None and queue.ledger.waiting.dead:
+            self._has_dead(queue)
+
+    def _propose(self, done: Callable[[ErrorCode], None] | None) -> None:
+        self.partition.propose(self.partition.shares.make_command, None if done is None else partial(_answer, done))
+
+    def next_command(self, number: int, whole: bool) -> ShareCommand:
+        groups = list(self.queues) if whole else [group for group in self._changed if group in self.queues]
+        paged = self._paged()
+        command = ShareCommand(
+            number, whole, list(self._deleted), {group: self.queues[group].ledger.take_change(whole, paged) for group in groups}, paged
+        )
+        self._changed, self._deleted = {}, {}
+        return command
+
+    def depose(self) -> None:
+        for queue in self.queues.values():
+            queue.close()
+        self.queues = {}
+        self.waiters.wake()

@@ -1,0 +1,73 @@
+"""Applies the verdicts of a member to a queue. A member that prefetches first reclaims the locks that it had from an earlier leader or connection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from broker.partition.runs import Run
+from broker.shares.base.context import EXPIRED
+from broker.shares.delivery.queue import Queue
+from broker.shares.state.acknowledgements import Acknowledgement
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.sharing import NO_DELAY, CallRules, shortened
+
+
+def reclaim(queue: Queue, member: str, acknowledgements: Sequence[Acknowledgement], calls: CallRules) -> None:
+    """Lock the named jobs that nobody holds, so that `member` can acknowledge them. Raises KafkaError."""
+    context, ledger = queue.context, queue.ledger
+    queue.call_timeout_ms = calls.timeout_ms
+    missing = [one for one in acknowledgements if ledger.first_not_held(member, one.first, one.stop) is not None]
+    if not missing or not queue.open or missing[-1].stop > queue.partition.high_watermark:
+        return
+    settings = queue.settings()
+    if sum(one.stop - one.first for one in missing) > settings.locks_max:
+        return
+    queue.awaits_reclaims()  # starts the time in which the other members can come
+    if not queue.admit_below(missing[-1].stop):  # the earlier leader may have delivered records without a command that says so
+        raise KafkaError(ErrorCode.OFFSET_NOT_AVAILABLE, "The new leader is still reading these records; try again.")
+    reclaimed: list[Run] = []
+    now_ms = context.clock.now_ms()
+    for one in missing:
+        reclaimed += ledger.reclaim(member, one.first, one.stop, now_ms + settings.lock_ms, now_ms, context.wall_time_ms(), calls.are_counted)
+    queue.scheduler.notice_locks(reclaimed)
+    queue.arm_timer()
+
+
+def acknowledge(queue: Queue, member: str, acknowledgements: Sequence[Acknowledgement], done: Callable[[ErrorCode], None]) -> None:
+    """Apply the verdicts, or raise KafkaError. `done` gets NONE when they are committed, and at once if they only renew locks."""
+    context = queue.context
+    if context.node.journal_full():
+        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; nothing was acknowledged.")
+    only_renews = all(one.verdict.keeps_lock for one in acknowledgements)
+    acknowledgements = queue.cancelled_locks.filtered(acknowledgements, context.clock.now_ms())
+    if queue.is_overfull():
+        acknowledgements = [one._replace(delay_ms=NO_DELAY) for one in acknowledgements]
+    try:
+        queue.ledger.acknowledge(member, acknowledgements, queue.settings(), context.clock.now_ms(), context.wall_time_ms())
+    except KafkaError as error:
+        _maybe_report_late(queue, error)
+        raise
+    if only_renews:
+        done(ErrorCode.NONE)
+    else:
+        _keep_reasons(queue, acknowledgements)
+        queue.publish(done)
+
+
+def _keep_reasons(queue: Queue, acknowledgements: Sequence[Acknowledgement]) -> None:
+    for one in acknowledgements:
+        if not one.reason:
+            continue
+        text = shortened(one.reason).encode()
+        dead = [run for run in queue.ledger.waiting.between(one.first, one.stop) if run.cause]
+        for run in dead:
+            queue.context.reasons.add(queue.identity, range(run.first, run.stop), text)
+        if not dead:
+            queue.context.tracebacks.add(queue.identity, range(one.first, one.stop), text)
+
+
+def _maybe_report_late(queue: Queue, refusal: KafkaError) -> None:
+    """A member whose lock has expired still lives, so its work was too slow. The job is done again, and its worker may never notice."""
+    if queue.has_expired_locks and refusal.code == ErrorCode.INVALID_RECORD_STATE:
+        text = "share group %r finishes jobs of %s-%d after their locks of %d ms have expired; they are delivered again, and at last given up"
+        queue.context.report(EXPIRED, text, queue.group, queue.partition.topic, queue.partition.index, queue.settings().lock_ms)

@@ -1,0 +1,90 @@
+"""Resets and deletes share groups, from their coordinator down to partitions that no member reads. Nobody can join or subscribe meanwhile.
+
+The coordinator stores a topic before its partitions get state, and forgets it after they have deleted theirs. So a change that fails can be
+repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+from broker.coordinator.groups.machine import GroupsMachine
+from broker.coordinator.groups.share.group import ShareGroup
+from broker.coordinator.runtime.coordinators import Coordinators
+from broker.metadata.image import MetadataImage, TopicImage
+from broker.shares.base.metadata_sync import MetadataSync
+from broker.shares.base.peers import called_back
+from broker.shares.operators.positions import Positions
+from broker.shares.reports.position import Position
+from chronik._kafka.errors import ErrorCode, KafkaError
+from wal.entry import GroupId
+
+R = TypeVar("R")
+
+
+class ShareAdministration:
+    """Runs these changes on the group's coordinator. All methods raise KafkaError."""
+
+    def __init__(
+        self, coordinators: Coordinators[GroupsMachine], positions: Positions, image: Callable[[], MetadataImage], sync: MetadataSync
+    ) -> None:
+        self._sync = sync
+        self._coordinators = coordinators
+        self._positions = positions
+        self._image = image
+
+    async def _run(self, group_id: str, action: Callable[[ShareGroup], R], create: bool = False) -> R:
+        managed = self._coordinators.machine(group_id).managed
+        result: R = await called_back(lambda done: managed.run(ShareGroup, group_id, action, done, done, create))
+        return result
+
+    @asynccontextmanager
+    async def _reserved(
+        self, group_id: str, create: bool = False, check: Callable[[ShareGroup], None] = ShareGroup.check_unused
+    ) -> AsyncIterator[ShareGroup]:
+        group = await self._run(group_id, ShareGroup.stored, create)
+        check(group)
+        group.reserved = True
+        try:
+            yield group
+        finally:
+            group.reserved = False
+
+    async def set_offsets(
+        self, group_id: str, topics: Collection[TopicImage], offsets: Mapping[GroupId, int], by_mirror: bool = False
+    ) -> dict[GroupId, Position]:
+        def prepare(group: ShareGroup) -> None:
+            group.add_topics(topics)
+            for topic in topics:
+                group.note_resets(topic, [one.partition for one in topic.partitions if one.group_id in offsets], by_mirror)
+
+        async with self._reserved(group_id, create=True):
+            await self._run(group_id, prepare)
+            return await self._positions.set(group_id, offsets)
+
+    async def delete_offsets(self, group_id: str, topics: Mapping[str, bytes]) -> set[bytes]:
+        """Delete the group's state in some topics, given as ids by name. Return the ids that the group knew.
+
+        Unlike in Kafka, members may read other topics meanwhile.
+        """
+        async with self._reserved(group_id, check=lambda group: group.check_unread(topics)) as group:
+            known = group.topics.keys() & set(topics.values())
+            await self._clear(group_id, sorted(known))
+            await self._run(group_id, lambda current: current.remove_topics(known))
+            return known
+
+    async def delete_group(self, group_id: str) -> None:
+        async with self._reserved(group_id) as group:
+            await self._clear(group_id, list(group.topics))
+            await called_back(lambda done: self._coordinators.machine(group_id).delete_group(group_id, done, done))
+
+    async def _clear(self, group_id: str, topic_ids: list[bytes]) -> None:
+        await self._sync.wait()  # a partition that was just added may have state, too
+        image = self._image()
+        topics = [image.trash[one].topic if one in image.trash else image.topics_by_id.get(one) for one in topic_ids]
+        partitions = [partition.group_id for topic in topics if topic is not None for partition in topic.partitions]
+        results = await self._positions.delete(group_id, (one for one in partitions if one not in image.lost))
+        if failed := sum(bool(result.error) for result in results.values()):
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{failed} partitions of the group have no leader that responds; try again.")

@@ -1,0 +1,59 @@
+"""Carries the requests for tokens from the leaders of partitions to the coordinator of a share group, which owns its rate limiters."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from broker.coordinator.groups.machine import GroupsMachine
+from broker.coordinator.groups.share.group import ShareGroup
+from broker.coordinator.groups.share.rate_limiter import PAUSE_MS_MIN, TokenGrant
+from broker.coordinator.runtime.coordinators import Coordinators
+from broker.io.tasks import Tasks
+from broker.shares.base.context import ShareContext
+from broker.shares.base.peers import PeerCall, Peers, coordinator_of
+from chronik._kafka.errors import KafkaError
+
+
+class TokenRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Says that a partition has so many `jobs` that a member would begin now."""
+
+    group: str
+    topic: str
+    partition_id: bytes
+    jobs: int
+
+
+AskForTokens = Callable[[TokenRequest, Callable[[TokenGrant | None], None]], None]
+"""Such a function calls its second argument later, with None if the coordinator has not answered."""
+
+
+class TokenRequests:
+    """Requests tokens from a group's coordinator, and answers such requests on the coordinator."""
+
+    def __init__(self, context: ShareContext, coordinators: Coordinators[GroupsMachine], peers: Peers, tasks: Tasks) -> None:
+        self._context = context
+        self._coordinators = coordinators
+        self._peers = peers
+        self._tasks = tasks
+        self._call = PeerCall(peers, "share.credit", TokenRequest, TokenGrant, self._serve)
+
+    def ask(self, request: TokenRequest, done: Callable[[TokenGrant | None], None]) -> None:
+        self._tasks.spawn(self._ask(request, done))
+
+    async def _ask(self, request: TokenRequest, done: Callable[[TokenGrant | None], None]) -> None:
+        try:
+            coordinator = coordinator_of(request.group, self._coordinators, self._context.image(), self._peers)
+            grant = await self._call.ask(coordinator, request)
+        except KafkaError:
+            done(None)
+        else:
+            done(grant)
+
+    async def _serve(self, request: TokenRequest) -> TokenGrant:
+        group = self._coordinators.machine(request.group).managed.get(ShareGroup, request.group)
+        limits = self._context.settings(request.group).limits.of(request.topic)
+        if limits.rate is None:
+            return TokenGrant(0, PAUSE_MS_MIN)  # one of the two nodes has yet to hear of a change
+        return group.rate_limiter(limits.rate_topic).ask(request.partition_id, request.jobs, limits.rate, self._context.clock.now_ms())

@@ -1,0 +1,1 @@
+"""Describes queues for operators: positions, lists of jobs, statuses and trends."""

@@ -1,0 +1,106 @@
+"""Lists and counts the jobs of one queue. It changes nothing, and reads no record.
+
+One answer covers a few pages of runs, so a million jobs hold the event loop no longer than a few thousand.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from heapq import merge
+from itertools import islice
+from operator import attrgetter
+
+from broker.partition.kept import ALL_KEPT, Kept
+from broker.partition.runs import Run, Section
+from broker.shares.state.ledger import Ledger
+from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, exception_of
+
+SECTIONS_MAX = 40
+_FIRST = attrgetter("first")
+
+
+class JobScan:
+    """Answers one query from a ledger."""
+
+    def __init__(self, ledger: Ledger, query: JobQuery, readable_end: int, now_ms: int, wall_ms: int, label: str = "", kept: Kept = ALL_KEPT) -> None:
+        self._kept = kept
+        """Thinning has left these offsets of the partition."""
+        self._label = label
+        """In a dead-letter index, only the runs with this label belong to the group."""
+        self._ledger = ledger
+        self._query = query
+        self._readable_end = readable_end
+        """The group may get the records below this offset."""
+        self._now_ms = now_ms
+        self._wall_ms = wall_ms
+        self._sections = list(islice(ledger.waiting.sections(query.first, query.stop, wall_ms), SECTIONS_MAX))
+        may_have_more = len(self._sections) == SECTIONS_MAX
+        self.next_offset = min(self._sections[-1].stop, query.stop) if may_have_more else query.stop
+        """The client has to go on from this offset."""
+
+    def spans(self) -> list[JobSpan]:
+        waiting = (span for section in self._sections for span in self._spans_of(section))
+        unread = (JobSpan(first, stop, JobState.WAITING, is_unread=True) for first, stop in self._kept.ranges(*self._unread()))
+        limit = min(self._query.spans_max, SPANS_MAX)
+        spans = list(islice(merge(waiting, self._active(), unread, key=_FIRST), limit))
+        if len(spans) == limit:
+            self.next_offset = spans[-1].stop
+        return spans
+
+    def counts(self) -> list[tuple[JobState, str, int]]:
+        """Count the jobs by state and exception. Unread records count as waiting."""
+        counts: Counter[tuple[JobState, str]] = Counter()
+        if unread := self._kept.count(*self._unread()):
+            counts[JobState.WAITING, ""] = unread
+        spans = self._active()
+        for section in self._sections:
+            is_covered = self._query.first <= section.first and section.stop <= self.next_offset
+            if is_covered:
+                counts.update(section.tally)
+            else:
+                spans += self._spans_of(section)
+        for span in spans:
+            counts[span.state, exception_of(span.reason)] += span.stop - span.first
+        return [(state, exception, count) for (state, exception), count in counts.items() if self._wants(state, exception)]
+
+    def _wants(self, state: JobState, failure: str) -> bool:
+        query = self._query
+        if state not in query.states or not failure.startswith(self._label):
+            return False
+        return query.exception is None or self._label + query.exception == exception_of(failure)
+
+    def _covers(self, run: Run) -> bool:
+        return self._query.first < run.stop and run.first < self.next_offset
+
+    def _span(self, run: Run, state: JobState, member: str = "", since_ms: int = 0) -> JobSpan:
+        first = max(run.first, self._query.first)
+        stop = min(run.stop, self.next_offset)
+        due_ms = 0 if member else run.due_ms
+        return JobSpan(first, stop, state, run.deliveries, due_ms, run.failure, member, since_ms)
+
+    def _spans_of(self, section: Section) -> Iterator[JobSpan]:
+        if not any(self._wants(*kind) for kind in section.tally):
+            return
+        for run in section.runs:
+            state = run.state(self._wall_ms)
+            if self._wants(state, run.failure) and self._covers(run):
+                yield self._span(run, state)
+
+    def _active(self) -> list[JobSpan]:
+        """Return the jobs that are ready or locked."""
+        ledger = self._ledger
+        spans = [self._span(run, run.state(self._wall_ms)) for run in ledger.ready() if self._covers(run)]
+        for member, locks in ledger.locks.items():
+            for lock in locks:
+                run = ledger.runs[lock.first]
+                if self._covers(run):
+                    spans.append(self._span(run, JobState.RUNNING, member, self._wall_ms - (self._now_ms - lock.since_ms)))
+        return sorted((span for span in spans if self._wants(span.state, span.reason)), key=_FIRST)
+
+    def _unread(self) -> tuple[int, int]:
+        """Return first and stop of the wanted offsets that the leader has not read."""
+        first = max(self._ledger.end_offset, self._query.first)
+        stop = min(self._readable_end, self.next_offset)
+        may_match = self._wants(JobState.WAITING, "") or self._wants(JobState.DELAYED, "")
+        return first, stop if may_match else first

@@ -1,0 +1,1 @@
+"""Holds retention back for unfinished jobs, and thins the finished ones between them."""

@@ -1,0 +1,1 @@
+"""Keeps the state of each job of one queue. This layer is pure: it reads no log and no clock."""

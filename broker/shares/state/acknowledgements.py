@@ -1,0 +1,66 @@
+"""Reads the acknowledgements of ShareFetch and ShareAcknowledge as ranges with one verdict each."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import groupby
+from typing import NamedTuple, Protocol
+
+from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.sharing import DELAY_MS_MAX, NO_DELAY, Verdict
+
+EVENTS = {
+    Verdict.GAP: "skipped",
+    Verdict.ACCEPT: "accepted",
+    Verdict.RELEASE: "released",
+    Verdict.REJECT: "rejected",
+    Verdict.RENEW: "renewed",
+    Verdict.BEGIN: "renewed",
+}
+"""The metrics use these labels for the verdicts."""
+
+
+class Acknowledgement(NamedTuple):
+    """A member's verdict on the jobs from `first` to before `stop`."""
+
+    first: int
+    stop: int
+    verdict: Verdict
+    reason: str = ""
+    """The job views and the dead letters show this text."""
+    delay_ms: int = NO_DELAY
+    """This replaces the group's backoff."""
+    is_postponed: bool = False
+    """The member releases the jobs, but they have not failed."""
+
+
+class Batch(Protocol):
+    """An acknowledgement batch, as either request has it."""
+
+    first_offset: int
+    last_offset: int
+    acknowledge_types: list[int]
+    reason: str
+    delay_ms: int
+    is_postponed: bool
+
+
+def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Acknowledgement]:
+    """Check and convert the batches of one partition. `renewing` is the request's IsRenewAck. Raises KafkaError."""
+    found: list[Acknowledgement] = []
+    stop = 0
+    for batch in batches:
+        first, types = batch.first_offset, batch.acknowledge_types
+        if not stop <= first <= batch.last_offset:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Acknowledged offsets must be in ascending order, and must not overlap.")
+        if len(types) not in (1, batch.last_offset - first + 1):
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "A batch needs one acknowledge type, or one for each of its offsets.")
+        if not NO_DELAY <= batch.delay_ms <= DELAY_MS_MAX:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"The delay of an acknowledgement must be from 0 to {DELAY_MS_MAX} ms.")
+        for kind, same in groupby(types):
+            if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
+                raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
+            stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
+            found.append(Acknowledgement(first, stop, Verdict(kind), batch.reason, batch.delay_ms, batch.is_postponed))
+            first = stop
+    return found
