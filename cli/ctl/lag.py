@@ -45,7 +45,7 @@ QUEUE_REASONS = {
     "key_order": "an earlier job of their key is not finished",
     "key_latest": "an older job of their key runs",
 }
-"""By the values of `chronik._kafka.sharing.Obstacle`."""
+"""By the values of `chronik._jobs.obstacles.Obstacle`."""
 ADMIN_TIMEOUT_S = 2.0
 
 

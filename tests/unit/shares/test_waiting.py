@@ -1,5 +1,6 @@
 """A group holds and shows all jobs of its topics, also where it has not read yet, and names what keeps them waiting."""
 
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -188,3 +189,10 @@ def test_a_schedule_without_a_member_is_stopped_although_it_has_no_job(monkeypat
     assert bench.watched().status == "ok"
     bench.beat("a", -1)
     assert (bench.watched().status, [one.reason for one in bench.watched().waiting]) == ("stopped", ["no_members"])
+
+
+@pytest.mark.parametrize("explanations", ["cli/ctl/lag.py", "docs/operations/queues.md"])
+def test_each_obstacle_is_explained(explanations):
+    text = (Path(__file__).parents[3] / explanations).read_text(encoding="utf-8")
+    unexplained = [one for one in Obstacle if not any(form in text for form in (f'"{one}":', f"`{one}`"))]
+    assert not unexplained
