@@ -15,8 +15,8 @@ import pytest
 
 from broker.io.clock import LoopClock
 from broker.io.watchdog import LoopWatchdog
-from broker.network import tls
-from tests.conditions import until
+from broker.network import handshake_queue, tls
+from tests.conditions import WAIT_S, until
 from tests.unit.network.encrypted import first_message, started
 from wal.system import tls_context
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.usefixtures("carrier")
 
 
 async def test_hanging_handshakes_keep_no_client_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tls, "HANDSHAKES_MAX", 2)
+    monkeypatch.setattr(tls, "WAITING_MAX", 2)
     monkeypatch.setattr(tls, "HANDSHAKE_S", 1000.0)  # none ends because of its age
     authority, listener = await started(tmp_path)
     stats = listener.stats
@@ -36,6 +36,88 @@ async def test_hanging_handshakes_keep_no_client_out(tmp_path: Path, monkeypatch
     writer.close()
     for one in hanging:
         one.close()
+    await listener.stop(0)
+
+
+class SlowClient:
+    """Has sent its first message, and finishes its handshake when the test says so."""
+
+    def __init__(self, port, authority):
+        self.socket = socket.create_connection(("127.0.0.1", port))
+        self.socket.setblocking(False)
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = tls_context(ca_file=str(authority)).wrap_bio(self._incoming, self._outgoing, server_hostname="localhost")
+        assert not self._has_answer()
+        self.send()
+
+    def _has_answer(self):
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return False
+        return True
+
+    async def read_answer(self):
+        async with asyncio.timeout(WAIT_S):
+            while not self._has_answer():
+                data = await asyncio.get_running_loop().sock_recv(self.socket, 1 << 16)
+                assert data, "the node has closed the connection"
+                self._incoming.write(data)
+
+    def send(self):
+        self.socket.sendall(self._outgoing.read())
+
+
+async def test_a_crowd_does_not_displace_a_client_that_has_got_its_answer(tmp_path, monkeypatch):
+    monkeypatch.setattr(tls, "WAITING_MAX", 2)
+    monkeypatch.setattr(tls, "HANDSHAKE_S", 1000.0)
+    monkeypatch.setattr(handshake_queue, "STALLED_S", 1000.0)
+    authority, listener = await started(tmp_path)
+    first = SlowClient(listener.port, authority)
+    await first.read_answer()
+    crowd = [SlowClient(listener.port, authority) for _ in range(6)]
+    await until(lambda: listener.stats.connections_refused == 4, "the end of those that have waited longest")
+    first.send()
+    await until(lambda: listener.stats.connections == 1, "the first connection")
+    await crowd[-1].read_answer()
+    for one in (first, *crowd):
+        one.socket.close()
+    await listener.stop(0)
+
+
+async def test_clients_that_stall_after_their_answer_keep_no_client_out(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(tls, "HANDSHAKE_S", 1000.0)
+    monkeypatch.setattr(handshake_queue, "ANSWERED_MAX", 1)
+    monkeypatch.setattr(handshake_queue, "STALLED_S", 0.05)
+    authority, listener = await started(tmp_path)
+    stalling = SlowClient(listener.port, authority)
+    await stalling.read_answer()
+    _, writer = await asyncio.open_connection("127.0.0.1", listener.port, ssl=tls_context(ca_file=str(authority)))
+    await until(lambda: listener.stats.connections == 1, "the connection")
+    assert "others needed its place" in caplog.text
+    writer.close()
+    stalling.socket.close()
+    await listener.stop(0)
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_handshake_that_is_dropped_as_it_ends_silences_no_later_client(tmp_path, turns):
+    authority, listener = await started(tmp_path)
+    dropped = SlowClient(listener.port, authority)
+    await dropped.read_answer()
+    dropped.send()
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    listener._handshakes.stop()
+    await until(lambda: listener._handshakes.count == 0, "the end of the handshake")
+    before = listener.stats.connections_opened
+    later = [SlowClient(listener.port, authority) for _ in range(4)]  # one of them gets its descriptor
+    for one in later:
+        await one.read_answer()
+        one.send()
+    await until(lambda: listener.stats.connections_opened == before + len(later), "the later connections")
+    for one in (dropped, *later):
+        one.socket.close()
     await listener.stop(0)
 
 
