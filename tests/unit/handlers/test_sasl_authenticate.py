@@ -158,6 +158,27 @@ async def test_waiting_hashes_are_limited(monkeypatch: pytest.MonkeyPatch) -> No
     assert client.answers() == [], "an error would be final for the client; now it tries again"
 
 
+async def test_a_known_password_needs_no_hash_and_no_place_in_the_queue(monkeypatch):
+    found = world()
+    assert not (await log_in(found.client(), Login("ann", "secret", PLAIN))).error_code
+    monkeypatch.setattr(plain, "WAITING_MAX", 0)
+    assert not (await log_in(found.client(), Login("ann", "secret", PLAIN))).error_code
+
+
+async def test_a_known_password_admits_no_other_and_ends_with_its_credential():
+    found = world({"connection.failed.authentication.delay.ms": "0"})
+
+    async def admits(user, password):
+        return not (await log_in(found.client(), Login(user, password, PLAIN))).error_code
+
+    assert await admits("ann", "secret")
+    assert not await admits("ann", "other") and not await admits("nobody", "secret")
+    found.broker.change_image(users={"ann": {SHA_512: new_credential(SHA_512, "new", b"salt")}})
+    assert not await admits("ann", "secret") and await admits("ann", "new")
+    found.broker.change_image(users={})
+    assert not await admits("ann", "new")
+
+
 @pytest.mark.parametrize("after", [{}, {"ann": {SHA_512: new_credential(SHA_512, "new", b"salt")}}])
 async def test_a_login_that_began_before_a_new_password_fails(after: Any) -> None:
     world_ = world()
