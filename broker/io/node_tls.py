@@ -12,18 +12,10 @@ from broker.config import NodeConfig, Peers, TlsConfig
 from broker.io.key_stores import as_pem, file_versions, load_files, why_unusable
 from chronik._base.address import split_address
 from chronik._kafka.errors import TlsError
-from raft.transport.tls import Pem, caller_context, server_context
+from raft.transport.tls import Pem, caller_context, refusal_in, server_context
 from wal.system import tls_context
 
 log = logging.getLogger("chronik_cluster")
-
-TOO_WEAK = (66, 67, 68)
-"""OpenSSL's codes for keys and signatures that it refuses, but grpcio accepts."""
-
-
-def refusal_in(error: ssl.SSLCertVerificationError) -> str:
-    """Why nodes refuse a certificate; "" if they can still connect with grpcio."""
-    return "" if error.verify_code in TOO_WEAK else error.verify_message.rstrip(".")
 
 
 class PeerRules(NamedTuple):

@@ -11,7 +11,7 @@ import asyncio
 import errno
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from random import Random
 from typing import Any
@@ -39,6 +39,7 @@ from raft.transport.options import (
     NetworkConfig,
     UnreachableError,
 )
+from raft.transport.refusals import is_closed_at_once
 from raft.transport.registry import Registry
 from raft.transport.session import Session
 from raft.transport.stream import Stream
@@ -146,8 +147,18 @@ class PeerLink:
         except grpc.aio.AioRpcError as error:
             if error.code() is OUTDATED_STATUS:
                 self._registry.stop_outdated(error.details() or "")
-            return f"{error.code().name}: {error.details()}"
+            trouble = f"{error.code().name}: {error.details()}"
+            if is_closed_at_once(trouble):
+                await self._maybe_show_certificate()
+            return trouble
         return ""
+
+    async def _maybe_show_certificate(self) -> None:
+        """Connect on the event loop, so that the peer logs why it refuses our certificate. Its grpcio does not say."""
+        if self._config.channel_pem is not None and self._config.stream_on_loop and self._lane is Lane.CONTROL:
+            with suppress(NotGreetedError, UnreachableError):
+                async with self._in_time():
+                    await self._loop_calls.greet(self._address)
 
     async def _dial_on_loop(self) -> None:
         """If the connection fails, grpcio says why. If it has no objection and we fail again, it may accept certificates that OpenSSL refuses."""

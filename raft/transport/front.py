@@ -12,6 +12,7 @@ import errno
 import logging
 import os
 import socket
+import ssl
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -22,7 +23,7 @@ from chronik._base.address import is_wildcard, join_address, split_address
 from raft.http2 import asks_for_one_stream
 from raft.transport.options import HANDSHAKE_TIMEOUT_MS, NetworkConfig, set_socket_options
 from raft.transport.relay import relay, wait_readable
-from raft.transport.tls import HELLO_BYTES_MAX, hello_asks_for_one_stream, is_hello
+from raft.transport.tls import HELLO_BYTES_MAX, hello_asks_for_one_stream, is_hello, why_caller_is_refused
 from wal import system
 
 logger = logging.getLogger("chronik_raft")
@@ -34,6 +35,7 @@ _LOOPBACK = "127.0.0.1"
 _BACKLOG = 1024
 _REST_S = 0.005  # wait for the rest of the first bytes
 _NO_DESCRIPTOR_S = 0.1
+_QUIET_S = 10.0  # after a warning; a refused node tries again and again
 
 
 class Front:
@@ -49,6 +51,7 @@ class Front:
         self._listeners: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
         self._connections: set[asyncio.Task[None]] = set()
+        self._quiet_until_s = 0.0
 
     def add_listener(self, server: grpc.aio.Server, credentials: grpc.ServerCredentials | None) -> None:
         """Let grpcio listen where only this machine reaches it. On Linux that takes neither a port nor a file."""
@@ -110,17 +113,25 @@ class Front:
         caller = join_address(address[0], address[1])
         task = asyncio.create_task(self._serve(connection, caller, serve_stream), name=f"connection from {caller}")
         self._connections.add(task)
-        task.add_done_callback(partial(self._ended, connection))
+        task.add_done_callback(partial(self._ended, connection, caller))
 
-    def _ended(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
+    def _ended(self, connection: socket.socket, caller: str, task: asyncio.Task[None]) -> None:
         """Not part of `_serve`, because a task that is cancelled before its first step never runs."""
         self._connections.discard(task)
         connection.close()
         error = None if task.cancelled() else task.exception()
-        if isinstance(error, OSError):
+        if isinstance(error, ssl.SSLError) and (why := why_caller_is_refused(error)):
+            self._maybe_warn(caller, why)
+        elif isinstance(error, OSError):
             logger.debug("the %s has ended: %r", task.get_name(), error)
         elif error is not None:
             logger.error("the %s to the Raft port has failed", task.get_name(), exc_info=error)
+
+    def _maybe_warn(self, caller: str, why: str) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._quiet_until_s:
+            self._quiet_until_s = now_s + _QUIET_S
+            logger.warning("the Raft port has refused %s: %s", caller, why)
 
     async def _serve(self, connection: socket.socket, caller: str, serve_stream: ServeStream | None) -> None:
         connection.setblocking(False)

@@ -11,6 +11,11 @@ _CLOSED = re.compile(r"failed to connect.*(Socket closed|Connection reset|Broken
 _BY_NODE = re.compile(r"(?:FAILED_PRECONDITION|UNAUTHENTICATED): (.+)", re.DOTALL)
 
 
+def is_closed_at_once(failure: str) -> bool:
+    """Whether the port has closed the connection without a reason, as grpcio does when it refuses a certificate."""
+    return _CLOSED.search(failure) is not None
+
+
 def explain(failure: str, uses_tls: bool) -> str:
     """`failure`: "CODE: details" of the last attempt. Returns "" if it shows no refusal."""
     if unverified := _UNVERIFIED.search(failure):
@@ -22,7 +27,7 @@ def explain(failure: str, uses_tls: bool) -> str:
         return "it answers without TLS; check the port, and the TLS settings of both nodes"
     if refused := _BY_NODE.match(failure):
         return f"it refuses this node: {refused[1]}"
-    if not _CLOSED.search(failure):
+    if not is_closed_at_once(failure):
         return ""
     if uses_tls:
         return "it ends the TLS handshake; check whether the certificate of this node has expired, or is of an authority that it does not trust"

@@ -15,6 +15,8 @@ ONE_STREAM = "chronik-exchange"
 """A caller offers this protocol beside `h2` to say that the connection is for one call of Exchange. No server selects it."""
 _RECORD_HEAD_BYTES = 5
 HELLO_BYTES_MAX = _RECORD_HEAD_BYTES + (1 << 14)
+TOO_WEAK = (66, 67, 68)
+"""OpenSSL's codes for keys and signatures that it refuses, but grpcio accepts."""
 
 
 class Pem(NamedTuple):
@@ -68,6 +70,20 @@ def _context(pem: Pem, server: bool) -> ssl.SSLContext:
         context.load_cert_chain(chain, key, password=lambda: b"")  # without it, Python would ask on the terminal
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in grpcio, a trusted authority need not be a root
     return context
+
+
+def refusal_in(error: ssl.SSLCertVerificationError) -> str:
+    """Why nodes refuse a certificate; "" if they can still connect with grpcio."""
+    return "" if error.verify_code in TOO_WEAK else error.verify_message.rstrip(".")
+
+
+def why_caller_is_refused(error: ssl.SSLError) -> str:
+    """What is wrong with the certificate of a caller whose handshake has failed, and what to do; "" if the cause is another."""
+    if isinstance(error, ssl.SSLCertVerificationError) and (cause := refusal_in(error)):
+        return f"its certificate is not valid ({cause}); renew that, or correct the authorities that this node trusts"
+    if getattr(error, "reason", "") == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
+        return "it has no certificate; if it is a node, give it one"
+    return ""
 
 
 def is_hello(first: bytes) -> bool:

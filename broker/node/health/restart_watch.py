@@ -111,8 +111,7 @@ def why_no_connection(config: NodeConfig, address: str) -> str:
         if tls is None or config.network.tls_mode == "accept":
             return ""
         from broker.io.key_stores import as_pem
-        from broker.io.node_tls import refusal_in
-        from raft.transport.tls import Pem, caller_context
+        from raft.transport.tls import Pem, caller_context, refusal_in
 
         try:
             caller_context(Pem(*as_pem(tls)), tls.verifies_hosts).wrap_socket(connection, server_hostname=host).close()

@@ -204,6 +204,9 @@ async def test_a_bad_certificate_is_explained_and_its_renewal_needs_no_restart(m
     one.network.set_peers({2: two.address})
     await until(lambda: cause in one.network.why_refused(two.address), "the explanation")
     assert two.recorder.events == []
+    if client == "expired":
+        await until(lambda: "its certificate is not valid (certificate has expired)" in caplog.text, "the reason in the log of the port")
+        assert "the Raft port has refused 127.0.0.1:" in caplog.text
     for name in ("one", "two"):
         make_certificate(authority, name)
     await until(lambda: one.recorder.opened(2, True) == 2, "both lanes")
