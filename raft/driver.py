@@ -18,6 +18,7 @@ from raft import log_messages
 from raft.api import Clock, Disk, DriverEvents, Lane, Network, StateMachine
 from raft.backlog import Backlog
 from raft.catching_up import CatchingUp
+from raft.closed_machine import ClosedMachine
 from raft.context import Context
 from raft.core.core import CoreLimits, RaftCore, Role
 from raft.elections import Elections
@@ -161,6 +162,7 @@ class Driver:
             peer.agreed.pop(group_id, None)
             peer.orphans.discard(group_id)
         group.stop_leading()
+        group.machine = ClosedMachine()
 
     def is_open(self, group: RaftGroup) -> bool:
         return not self.context.stopped and not group.closed

@@ -141,6 +141,12 @@ class Partition:
         if self._observer is not None:
             self._observer.attach(self)
 
+    def close(self) -> None:
+        """Release the cached entries, and all references to this partition that it has handed out. Call it after its group was closed."""
+        self.survey.close()
+        if self._context.read_cache is not None:
+            self._context.read_cache.forget(self.group_id)
+
     def configure(self, config: TopicConfig) -> None:
         """Use `config` from the next request on."""
         self._appender.config = config

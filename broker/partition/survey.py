@@ -72,6 +72,10 @@ class TimestampSurvey:
         self.end_offset = 0
         self.newest = (-1, -1)
 
+    def close(self) -> None:
+        """Forget `on_clean`, which refers to the partition."""
+        self._on_clean = lambda: None
+
     @property
     def pending(self) -> bool:
         return self.end_offset > self._offset and self.end_offset > self._marks.local_start_offset

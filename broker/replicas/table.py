@@ -283,6 +283,7 @@ class Replicas:
         first_voters = topic.partitions[partition.index].first_voters
         payload = encode(first_membership(first_voters, replica))
         self.driver.close_group(group_id)
+        partition.close()
         self.by_name.pop((partition.topic, partition.index), None)
         group_log = group.log
         if topic.has_had_name(group_log.topic):
@@ -350,6 +351,7 @@ class Replicas:
         self._isr.pop(group_id, None)
         self._starts.forget(group_id)
         self.driver.close_group(group_id)
+        partition.close()
         return group
 
     def held_topics(self) -> set[bytes]:

@@ -22,6 +22,11 @@ class LogCache:
         self.size_bytes += size_bytes
         self.shrink(self._max_bytes)
 
+    def forget_deleted(self) -> None:
+        """Drop the pieces of deleted logs. A quiet node would hold them for ever."""
+        self._pieces = deque(piece for piece in self._pieces if not piece[0].deleted)
+        self.size_bytes = sum(size_bytes for _, _, size_bytes in self._pieces)
+
     def shrink(self, size_bytes: int) -> None:
         while self._pieces and self.size_bytes > size_bytes:
             log, last_index, freed = self._pieces.popleft()

@@ -223,6 +223,7 @@ class WalStore:
         """Delete a group from memory at once, and its files when the deletion is durable."""
         log = self._logs.pop(group_id)
         log.deleted = True
+        log.capture_state = None  # it refers to the state machine, which refers to the log
         log.drop_memory()
         log.staged = []
         self._write_behind.forget(log)
@@ -329,6 +330,8 @@ class WalStore:
             self._numbers.release(log.topic, log.partition)
             self._checkpoints.group_deleted(log.group_id, self._flushes.number)
         self._removals.add_groups(logs)
+        if logs:
+            self._write_behind.cache.forget_deleted()
 
     def note_space(self, free_bytes: int) -> None:
         """Update `disk_full`. It resets only when there is space for the write that failed."""

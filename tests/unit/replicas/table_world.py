@@ -81,6 +81,8 @@ class FakePartition:
 
     def attach(self, group: Any) -> None: ...
 
+    def close(self) -> None: ...
+
 
 class World:
     """The replicas of one node; `changed` gives it the image with further records."""
