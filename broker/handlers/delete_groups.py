@@ -44,7 +44,7 @@ def handle(services: Services, request: Request, body: DeleteGroupsRequest, repl
         try:
             machine = coordinator(services, group_id, may_be_empty=True)
             if isinstance(machine.find(group_id), ShareGroup):
-                services.broker.shares.tasks.spawn(delete_share_group(group_id))
+                services.broker.shares.cluster.tasks.spawn(delete_share_group(group_id))
             else:
                 machine.delete_group(group_id, partial(deleted, group_id), partial(failed, group_id), request_bytes=request.kept_bytes)
         except KafkaError as error:

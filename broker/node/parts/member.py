@@ -68,6 +68,7 @@ from broker.replicas.throttling import METHOD_SHARE, Throttling
 from broker.replicas.unreachable import UnreachableLeaders
 from broker.settings import ORDINARY_MESSAGE_BYTES, int_setting
 from broker.settings.broker import KEEP_DELETED
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
 from broker.shares.base.peers import Peers
 from broker.shares.service import ShareService
@@ -314,8 +315,8 @@ class Member:
 
     def _shares(self, base: NodeBase, partitions: PartitionContext) -> ShareService:
         context = ShareContext(partitions, base.image, base.settings, base.memory, base.troubles)
-        peers = Peers(base.node_id, base.leaders, base.links)
-        return ShareService(context, self.replicas.by_id, self._partition, self.coordination.groups, base.controller, peers, base.tasks)
+        cluster = Cluster(Peers(base.node_id, base.leaders, base.links), self.coordination.groups, base.controller, base.tasks)
+        return ShareService(context, cluster, self.replicas.by_id, self._partition)
 
     def _observers(self, base: NodeBase, ends: PartitionEnds) -> tuple[ConsumerLag, GroupLags, Tracing]:
         """Consumer lag as this node knows it, consumer lag of the cluster, and traces of requests."""

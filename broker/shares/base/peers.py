@@ -9,11 +9,8 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from broker.coordinator.groups.machine import GroupsMachine
-from broker.coordinator.runtime.coordinators import Coordinators
 from broker.io.links import Links
 from broker.io.timer_wheel import TimerWheel
-from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import NO_LEADER, LeaderTable
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
@@ -33,14 +30,6 @@ class Peers(NamedTuple):
 
     def leader_of(self, partition_id: GroupId) -> int:
         return self.leaders.leader_of(partition_id)[0]
-
-
-def coordinator_of(group: str, coordinators: Coordinators[GroupsMachine], image: MetadataImage, peers: Peers) -> int:
-    """Return the node that coordinates a group, or NO_LEADER. Raises KafkaError."""
-    number = coordinators.partition_of(group)
-    if number is None:
-        raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
-    return peers.leader_of(image.topics[coordinators.topic].partitions[number].group_id)
 
 
 class PeerCall(Generic[Q, R]):

@@ -7,19 +7,18 @@ from functools import partial
 
 import msgspec
 
-from broker.coordinator.groups.machine import GroupsMachine
-from broker.coordinator.runtime.coordinators import Coordinators
 from broker.metadata.image import TopicImage
 from broker.metadata.levels import RELEASE_0_6, check_finalized, is_finalized
 from broker.metadata.operations.controller import sleep
 from broker.partition.partition import Partition
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import PeerCall, Peers, called_back, coordinator_of
+from broker.shares.base.peers import PeerCall, called_back
 from broker.shares.base.topics import holds_letters, index_name, takes_letters
 from broker.shares.dead_letters.index import DeadLetterIndex, label_of
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.delivery.table import QueueTable
-from broker.shares.operators.job_requests import Spans, check_query, check_spans, read_below
+from broker.shares.operators.job_requests import Spans, check_query, check_spans, checked_partition, read_below
 from broker.shares.reports.job_scan import JobScan
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX
 from chronik._jobs.queries import END, ActionResult, JobAnswer, JobQuery, LetterAction
@@ -33,14 +32,13 @@ _NO_ROOM = "their leader has room only for the oldest; resend or discard these, 
 class LetterRequests:
     """Forwards these requests from any node, and answers them on the leader. All methods but `awaits_index` raise KafkaError."""
 
-    def __init__(self, context: ShareContext, table: QueueTable, coordinators: Coordinators[GroupsMachine], peers: Peers) -> None:
+    def __init__(self, context: ShareContext, cluster: Cluster, table: QueueTable) -> None:
+        self._cluster = cluster
         self._context = context
         self._table = table
-        self._coordinators = coordinators
-        self._peers = peers
-        self._queries = PeerCall(peers, "share.letters.list", tuple[str, bytes, JobQuery], JobAnswer, self._serve_query)
-        self._actions = PeerCall(peers, "share.letters.close", tuple[str, bytes, LetterAction, Spans], int, self._serve_action)
-        self._progress = PeerCall(peers, "share.letters.progress", tuple[str, bytes, int], int, self._serve_progress)
+        self._queries = PeerCall(cluster.peers, "share.letters.list", tuple[str, bytes, JobQuery], JobAnswer, self._serve_query)
+        self._actions = PeerCall(cluster.peers, "share.letters.close", tuple[str, bytes, LetterAction, Spans], int, self._serve_action)
+        self._progress = PeerCall(cluster.peers, "share.letters.progress", tuple[str, bytes, int], int, self._serve_progress)
 
     # On any node
 
@@ -53,15 +51,15 @@ class LetterRequests:
 
     async def query(self, group: str, topic: TopicImage, query: JobQuery) -> JobAnswer:
         check_query(query)
-        partition_id = self._partition_id(topic, query.partition)
-        return await self._queries.ask(self._peers.leader_of(partition_id), (group, partition_id, query))
+        partition_id = checked_partition(self._context.image(), topic, query.partition, _FEATURE)
+        return await self._queries.ask(self._cluster.peers.leader_of(partition_id), (group, partition_id, query))
 
     async def close(self, group: str, topic: TopicImage, index: int, action: LetterAction, spans: Spans) -> ActionResult:
         """Close letters, and return when that is committed. It can be repeated. Without spans, it shows whether the action is possible."""
         if spans:
             check_spans(spans)
-        partition_id = self._partition_id(topic, index)
-        return ActionResult(await self._actions.ask(self._peers.leader_of(partition_id), (group, partition_id, action, spans)))
+        partition_id = checked_partition(self._context.image(), topic, index, _FEATURE)
+        return ActionResult(await self._actions.ask(self._cluster.peers.leader_of(partition_id), (group, partition_id, action, spans)))
 
     async def count(self, group: str) -> int:
         """Return the open letters in the group's dead-letter topic, or 0 until the upgrade is finalized."""
@@ -80,12 +78,6 @@ class LetterRequests:
                 first = answer.next_offset
                 await sleep(self._context.clock, 0)
         return total
-
-    def _partition_id(self, topic: TopicImage, index: int) -> GroupId:
-        check_finalized(self._context.image(), RELEASE_0_6, _FEATURE)
-        if not 0 <= index < len(topic.partitions):
-            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        return topic.partitions[index].group_id
 
     # On the leader
 
@@ -131,7 +123,7 @@ class LetterRequests:
         """Close the letters that were resent before there was an index, or by the command of an earlier release."""
         partition = queues.partition
         name = group + PROGRESS_SUFFIX
-        node = coordinator_of(name, self._coordinators, self._context.image(), self._peers)
+        node = self._cluster.coordinator_of(name, self._context.image())
         stop = await self._progress.ask(node, (name, partition.topic_id, partition.index))
         first = 0
         while first < stop:
@@ -185,7 +177,7 @@ class LetterRequests:
 
     async def _serve_progress(self, question: tuple[str, bytes, int]) -> int:
         group, topic_id, index = question
-        entry = self._coordinators.machine(group).state.entries.get(group)
+        entry = self._cluster.coordinators.machine(group).state.entries.get(group)
         topic = self._context.image().topics_by_id.get(topic_id)
         if entry is None or topic is None:
             return 0

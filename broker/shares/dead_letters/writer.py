@@ -9,17 +9,17 @@ from collections.abc import Mapping
 from functools import partial
 from itertools import islice
 
-from broker.io.tasks import OneAtATime, Tasks
+from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage
-from broker.metadata.operations.controller import Controller, sleep
+from broker.metadata.operations.controller import sleep
 from broker.metadata.operations.operations import NewTopic
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import BLOCKED, EMPTIED, ShareContext
-from broker.shares.base.metadata_sync import MetadataSync
-from broker.shares.base.peers import TIMEOUT_MS, PeerCall, Peers, called_back
+from broker.shares.base.peers import TIMEOUT_MS, PeerCall, called_back
 from broker.shares.base.topics import takes_letters
 from broker.shares.dead_letters.batch import LETTERS_MAX, LetterBatch, Origin
 from broker.shares.delivery.queue import Queue
@@ -36,20 +36,16 @@ READ_BYTES = 512 << 10
 class DeadLetterWriter:
     """Writes the letters of the queues on this node, and appends those that other nodes send for its partitions."""
 
-    def __init__(
-        self, context: ShareContext, partitions: Mapping[GroupId, Partition], controller: Controller, peers: Peers, tasks: Tasks, sync: MetadataSync
-    ) -> None:
-        self._sync = sync
+    def __init__(self, context: ShareContext, cluster: Cluster, partitions: Mapping[GroupId, Partition]) -> None:
+        self._cluster = cluster
         self._context = context
         self._partitions = partitions
-        self._controller = controller
-        self._peers = peers
         self._due: dict[Queue, None] = {}
         """These queues have dying jobs, in the order of their turns."""
         self._resting: set[Queue] = set()
         """The last attempt for these queues has just failed."""
-        self._writing = OneAtATime(tasks.spawn)
-        self._append = PeerCall(peers, "share.letters", tuple[bytes, bytes], int, self._serve_append)
+        self._writing = OneAtATime(cluster.tasks.spawn)
+        self._append = PeerCall(cluster.peers, "share.letters", tuple[bytes, bytes], int, self._serve_append)
 
     def add(self, queue: Queue) -> None:
         if queue not in self._resting:
@@ -82,7 +78,7 @@ class DeadLetterWriter:
     async def _write(self, queue: Queue) -> None:
         context, source = self._context, queue.partition
         runs = list(islice(queue.ledger.waiting.dead_runs(), LETTERS_MAX))
-        await self._sync.wait()  # the group may just have got a dead-letter topic
+        await self._cluster.metadata.wait()  # the group may just have got a dead-letter topic
         settings, stop = context.settings(queue.group), runs[-1].stop
         if settings.dead_letter_topic:
             if runs[0].first < source.log_start_offset:
@@ -102,7 +98,7 @@ class DeadLetterWriter:
                 raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, repr(failure))
             if letters.count:
                 target = topic.partitions[source.index % len(topic.partitions)].group_id
-                await self._append.ask(self._peers.leader_of(target), (target, letters.batch))
+                await self._append.ask(self._cluster.peers.leader_of(target), (target, letters.batch))
                 context.counts["dead_lettered"] += letters.count
             if letters.emptied:
                 context.report(EMPTIED, "share group %r has written a dead letter without its value: it is too large for %s", queue.group, topic.name)
@@ -118,7 +114,7 @@ class DeadLetterWriter:
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"the name of topic {name} does not begin with {prefix!r} ({PREFIX})")
         if name not in context.image().topics and context.broker_settings.get(AUTO_CREATE) is True:
             configs: dict[str, str | None] = {TAKES_LETTERS: "true", "cleanup.policy": "delete"}  # letters may have no key
-            (created,) = await self._controller.create_topics([NewTopic(name, configs=configs)], TIMEOUT_MS, False)
+            (created,) = await self._cluster.controller.create_topics([NewTopic(name, configs=configs)], TIMEOUT_MS, False)
             if created.error not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
                 raise KafkaError(created.error, f"topic {name} cannot be created: {created.message}")
         topic = context.image().topics.get(name)

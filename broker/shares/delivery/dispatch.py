@@ -7,7 +7,6 @@ from broker.shares.delivery.fetch import Acquired, Delivery, Demand
 from broker.shares.delivery.queue import Queue
 from broker.shares.rates.lease import TokenLease
 from broker.shares.reading.intake import COST_PER_TURN
-from broker.shares.reading.loader import READ_COST
 from broker.shares.reading.window import Window
 from chronik._kafka.sharing import Ending
 
@@ -102,10 +101,7 @@ class Dispatch:
         window = loader.find(run.first)
         if window is not None:
             return self._hand_out(run, window)
-        if loader.busy or loader.error:
-            return 0
-        loader.read_old(run)
-        return READ_COST
+        return loader.maybe_read_old(run)
 
     def _hand_out(self, run: Run, window: Window) -> int:
         """Take a step towards locking the beginning of `run`."""

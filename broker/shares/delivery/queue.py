@@ -16,10 +16,10 @@ from broker.partition.partition import Partition
 from broker.partition.shares import Progress
 from broker.partition.waiters import FetchWaiters
 from broker.shares.base.context import LOST, ShareContext
-from broker.shares.base.limits import KeyRule, TopicLimits
+from broker.shares.base.limits import TopicLimits
 from broker.shares.base.settings import ShareSettings
 from broker.shares.delivery.counts import JobCounts, count_jobs
-from broker.shares.keys.key_scheduler import KeyScheduler, Services
+from broker.shares.keys.key_scheduler import KeyScheduler
 from broker.shares.keys.scheduler import Scheduler
 from broker.shares.rates.lease import TokenLease
 from broker.shares.rates.requests import AskForTokens
@@ -152,7 +152,8 @@ class Queue:
         """Choose the scheduler and the lease that the limits need."""
         self.drop_old_limits(limits)
         if limits.keys is not None and self.scheduler.rule is None:
-            self._schedule_by_key(limits.keys)
+            write = partial(self._owner.write, self.group)
+            self.scheduler = KeyScheduler(self.group, limits.keys, self.ledger, self.loader, self.intake, write, self.waiters.wake)
         if limits.rate is not None and self.lease is None:
             self.lease = TokenLease(self.group, self.partition, self.context, self._ask_for_tokens, self.waiters.wake)
 
@@ -161,10 +162,6 @@ class Queue:
             self._schedule_by_offset()
         if limits.rate is None:
             self.lease = None
-
-    def _schedule_by_key(self, rule: KeyRule) -> None:
-        services = Services(self.loader, self.intake, partial(self._owner.write, self.group), self.waiters.wake)
-        self.scheduler = KeyScheduler(self.group, rule, self.ledger, services)
 
     def _schedule_by_offset(self) -> None:
         self.scheduler.close()

@@ -10,16 +10,13 @@ from collections import OrderedDict
 from functools import partial
 from typing import NamedTuple
 
-from broker.coordinator.groups.machine import GroupsMachine
-from broker.coordinator.groups.share.group import ShareGroup
-from broker.coordinator.runtime.coordinators import Coordinators
-from broker.io.tasks import OneAtATime, Tasks
+from broker.io.tasks import OneAtATime
 from broker.metadata.operations.controller import sleep
 from broker.partition.partition import Partition
 from broker.settings.share_groups import reset_duration_ms
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import BLOCKED, ShareContext
-from broker.shares.base.metadata_sync import MetadataSync
-from broker.shares.base.peers import PeerCall, Peers, called_back, coordinator_of
+from broker.shares.base.peers import PeerCall, called_back
 from broker.shares.base.topics import named_group
 from broker.shares.delivery.partition_queues import PartitionQueues
 from chronik._kafka.errors import KafkaError
@@ -41,15 +38,13 @@ class _Arrival(NamedTuple):
 class QueueStarter:
     """Creates the queue of a group at its first fetch, and answers the leaders' questions on the coordinator."""
 
-    def __init__(self, context: ShareContext, coordinators: Coordinators[GroupsMachine], peers: Peers, tasks: Tasks, sync: MetadataSync) -> None:
-        self._sync = sync
+    def __init__(self, context: ShareContext, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._arrivals: OrderedDict[tuple[GroupId, str], tuple[int, _Arrival]] = OrderedDict()
         """Each has the time of the group's last fetch. The oldest comes first."""
         self._context = context
-        self._coordinators = coordinators
-        self._peers = peers
-        self._starts = OneAtATime(tasks.spawn)
-        self._reads = PeerCall(peers, "share.reads", tuple[str, bytes], int, self._serve_reads)
+        self._starts = OneAtATime(cluster.tasks.spawn)
+        self._reads = PeerCall(cluster.peers, "share.reads", tuple[str, bytes], int, self._serve_reads)
 
     def start(self, queues: PartitionQueues, group: str) -> None:
         """Begin to create the queue. The waiters of `queues` are woken when that has succeeded or can be tried again."""
@@ -71,9 +66,9 @@ class QueueStarter:
     async def _start(self, queues: PartitionQueues, group: str, arrival: _Arrival) -> None:
         partition = queues.partition
         try:
-            coordinator = coordinator_of(group, self._coordinators, self._context.image(), self._peers)
+            coordinator = self._cluster.coordinator_of(group, self._context.image())
             initial_partitions = await self._reads.ask(coordinator, (group, partition.topic_id))
-            await self._sync.wait()
+            await self._cluster.metadata.wait()
             offset = max(await self._first_offset(partition, group, arrival), partition.log_start_offset)
             if partition.index >= initial_partitions:  # producers may find an added partition before the members do (KAFKA-20742)
                 offset = 0  # what was deleted meanwhile counts as lost
@@ -103,5 +98,4 @@ class QueueStarter:
 
     async def _serve_reads(self, question: tuple[str, bytes]) -> int:
         group_id, topic_id = question
-        managed = self._coordinators.machine(group_id).managed
-        return int(await called_back(lambda done: managed.run(ShareGroup, group_id, lambda group: group.initial_partitions(topic_id), done, done)))
+        return await self._cluster.run(group_id, lambda group: group.initial_partitions(topic_id))

@@ -12,13 +12,12 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
-from typing import NamedTuple
 
 from broker.partition.runs import NEVER, Run
 from broker.shares.base.context import KEY_LIMIT
 from broker.shares.base.limits import KeyRule
 from broker.shares.keys.key_queues import KeyQueues, LatestKeyQueues, Longest
-from broker.shares.keys.key_reader import KEYS_PER_COST, KEYS_PER_STEP, KeyReader
+from broker.shares.keys.key_reader import KEYS_PER_COST, KEYS_PER_STEP, read_keys
 from broker.shares.keys.scheduler import Scheduler
 from broker.shares.reading.intake import Intake
 from broker.shares.reading.loader import Loader
@@ -40,15 +39,8 @@ SCATTERED_RUNS = 4
 REPORT_EVERY_MS = 2_000
 
 
-class Services(NamedTuple):
-    """The parts of its queue that a key scheduler uses."""
-
-    loader: Loader
-    intake: Intake
-    write: Callable[[Callable[[ErrorCode], None] | None], None]
-    """This function replicates the changes of the ledger, and calls its argument with the result."""
-    wake: Callable[[], None]
-    """This function wakes the fetches that wait."""
+Write = Callable[[Callable[[ErrorCode], None] | None], None]
+"""Such a function replicates the changes of the ledger, and calls its argument with the result."""
 
 
 class KeyScheduler(Scheduler):
@@ -56,15 +48,16 @@ class KeyScheduler(Scheduler):
 
     rule: KeyRule
 
-    def __init__(self, group: str, rule: KeyRule, ledger: Ledger, queue: Services) -> None:
+    def __init__(self, group: str, rule: KeyRule, ledger: Ledger, loader: Loader, intake: Intake, write: Write, wake: Callable[[], None]) -> None:
         super().__init__(ledger)
         self.rule = rule
         self.key_queues = LatestKeyQueues() if rule.keeps_latest else KeyQueues(rule.slots)
         self._group = group
-        self._partition = queue.loader.partition
-        self._context = queue.loader.context
-        self._keys = KeyReader(group, queue.loader)
-        self._queue = queue
+        self._context = loader.context
+        self._loader = loader
+        self._intake = intake
+        self._write = write
+        self._wake_fetches = wake
         self._scanned = 0
         """The key queues know each job below this offset that takes part in the turns."""
         self._foreign_locks: list[int] = []
@@ -83,8 +76,8 @@ class KeyScheduler(Scheduler):
         self._is_closed = False
         self._counted_bytes = 0
         self._report_at_ms = 0
-        queue.loader.is_by_key = True
-        queue.loader.drop()  # a batch in its windows may count as unreadable only because the node was busy
+        loader.is_by_key = True
+        loader.drop()  # a batch in its windows may count as unreadable only because the node was busy
         ledger.schedule_by_key()
         self.notice_locks(ledger.runs.values())
         self._await_commit()
@@ -93,7 +86,7 @@ class KeyScheduler(Scheduler):
         self._is_closed = True
         self.key_queues = KeyQueues()
         self._count()
-        self._queue.loader.is_by_key = False
+        self._loader.is_by_key = False
         self._ledger.schedule_by_offset()
 
     def next_due_ms(self, looked_ms: int) -> int | None:
@@ -126,12 +119,12 @@ class KeyScheduler(Scheduler):
     def _await_commit(self) -> None:
         """Make nothing ready until all changes of the ledger so far are committed."""
         self._barriers += 1
-        self._queue.write(self._pass_barrier)
+        self._write(self._pass_barrier)
 
     def _pass_barrier(self, error: ErrorCode) -> None:
         if not error:  # otherwise this replica no longer leads
             self._barriers -= 1
-        self._queue.wake()
+        self._wake_fetches()
 
     # News from the ledger
 
@@ -153,7 +146,7 @@ class KeyScheduler(Scheduler):
                 self.key_queues.take_back(offsets)
         ended = self._ledger.take_ended()
         if ended:
-            self._queue.write(partial(self._free, ended))
+            self._write(partial(self._free, ended))
 
     def _free(self, ended: list[range], error: ErrorCode) -> None:
         if error or self._is_closed:
@@ -165,7 +158,7 @@ class KeyScheduler(Scheduler):
                 del foreign_locks[bisect_left(foreign_locks, offsets.start) : bisect_left(foreign_locks, offsets.stop)]
         self._count()
         if self.key_queues.round_robin:
-            self._queue.wake()
+            self._wake_fetches()
 
     # Steps of a fetch
 
@@ -182,7 +175,7 @@ class KeyScheduler(Scheduler):
         if self._foreign_locks:
             return self._read_foreign_keys()
         if self._unloaded:
-            return self._queue.loader.prepare(self._unloaded, self.key_queues.key_count)
+            return self._loader.prepare(self._unloaded, self.key_queues.key_count)
         if not self._is_gathering:
             return None
         if self._replaced:
@@ -201,12 +194,12 @@ class KeyScheduler(Scheduler):
 
     def _read_foreign_keys(self) -> int:
         foreign_locks = self._foreign_locks
-        del foreign_locks[: bisect_left(foreign_locks, self._partition.log_start_offset)]
+        del foreign_locks[: bisect_left(foreign_locks, self._loader.partition.log_start_offset)]
         if not foreign_locks:
             return 1
         first = foreign_locks[0]
         last = foreign_locks[bisect_left(foreign_locks, first + KEYS_PER_STEP) - 1]
-        keys, cost = self._keys.read(first, last + 1)
+        keys, cost = read_keys(self._group, self._loader, first, last + 1)
         count = bisect_left(foreign_locks, first + len(keys))
         for offset in foreign_locks[:count]:
             self.key_queues.add_foreign_lock(offset, keys[offset - first])
@@ -234,12 +227,11 @@ class KeyScheduler(Scheduler):
         if first != NEVER:
             return self._scan(first)
         self._scanned = ledger.end_offset
-        intake = self._queue.intake
-        has_unread = ledger.end_offset < intake.readable_end()
-        return intake.step() if has_unread and (is_needed or intake.room() > 0) else None
+        has_unread = ledger.end_offset < self._intake.readable_end()
+        return self._intake.step() if has_unread and (is_needed or self._intake.room() > 0) else None
 
     def _first_unscanned(self) -> int:
-        offset = max(self._scanned, self._partition.log_start_offset)
+        offset = max(self._scanned, self._loader.partition.log_start_offset)
         if offset >= self._ledger.end_offset:
             return NEVER
         return self._ledger.waiting.first_in_turn(offset, with_delayed=self.rule.keeps_latest)
@@ -248,7 +240,7 @@ class KeyScheduler(Scheduler):
         runs = [run for run in self._ledger.waiting.between(first, first + KEYS_PER_STEP) if not run.cause]
         if not self.rule.keeps_latest:
             runs = [run for run in runs if run.takes_turn]
-        keys, cost = self._keys.read(first, runs[-1].stop)
+        keys, cost = read_keys(self._group, self._loader, first, runs[-1].stop)
         self._scanned = first + len(keys)
         for run in runs:
             start = max(run.first, first)
@@ -266,15 +258,15 @@ class KeyScheduler(Scheduler):
         if run.first >= self._scanned:
             self.key_queues.release(range(run.first, run.stop))  # foreign locks that have failed
             ledger.park(run.first, run.stop)
-            self._queue.write(None)
+            self._write(None)
             return 1
-        keys, cost = self._keys.read(run.first, min(run.stop, self._scanned))
+        keys, cost = read_keys(self._group, self._loader, run.first, min(run.stop, self._scanned))
         holding = self.key_queues.enter(run.first, keys)
         ledger.wake(run, holding)
         if len(holding) < len(keys):
             ledger.park(run.first, run.first + len(keys))
             self._finish_missing(run.first, keys)
-            self._queue.write(None)
+            self._write(None)
         return cost
 
     def _finish_missing(self, first: int, keys: list[bytes | None]) -> None:
@@ -342,4 +334,4 @@ class KeyScheduler(Scheduler):
         if longest.records:
             why = f"{self.key_queues.waiting} wait for their keys, {longest.records} of them for the key of the record at offset {longest.offset}"
         text = "share group %r gets no new records of %s-%d: %s"
-        self._context.report(KEY_LIMIT, text, self._group, self._partition.topic, self._partition.index, why)
+        self._context.report(KEY_LIMIT, text, self._group, self._loader.partition.topic, self._loader.partition.index, why)

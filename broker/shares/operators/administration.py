@@ -8,43 +8,30 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
-from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
-from broker.coordinator.runtime.coordinators import Coordinators
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.shares.base.metadata_sync import MetadataSync
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.peers import called_back
 from broker.shares.operators.positions import Positions
 from broker.shares.reports.position import Position
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
-R = TypeVar("R")
-
 
 class ShareAdministration:
     """Runs these changes on the group's coordinator. All methods raise KafkaError."""
 
-    def __init__(
-        self, coordinators: Coordinators[GroupsMachine], positions: Positions, image: Callable[[], MetadataImage], sync: MetadataSync
-    ) -> None:
-        self._sync = sync
-        self._coordinators = coordinators
+    def __init__(self, cluster: Cluster, positions: Positions, image: Callable[[], MetadataImage]) -> None:
+        self._cluster = cluster
         self._positions = positions
         self._image = image
-
-    async def _run(self, group_id: str, action: Callable[[ShareGroup], R], create: bool = False) -> R:
-        managed = self._coordinators.machine(group_id).managed
-        result: R = await called_back(lambda done: managed.run(ShareGroup, group_id, action, done, done, create))
-        return result
 
     @asynccontextmanager
     async def _reserved(
         self, group_id: str, create: bool = False, check: Callable[[ShareGroup], None] = ShareGroup.check_unused
     ) -> AsyncIterator[ShareGroup]:
-        group = await self._run(group_id, ShareGroup.stored, create)
+        group = await self._cluster.run(group_id, ShareGroup.stored, create)
         check(group)
         group.reserved = True
         try:
@@ -61,7 +48,7 @@ class ShareAdministration:
                 group.note_resets(topic, [one.partition for one in topic.partitions if one.group_id in offsets], by_mirror)
 
         async with self._reserved(group_id, create=True):
-            await self._run(group_id, prepare)
+            await self._cluster.run(group_id, prepare)
             return await self._positions.set(group_id, offsets)
 
     async def delete_offsets(self, group_id: str, topics: Mapping[str, bytes]) -> set[bytes]:
@@ -72,16 +59,16 @@ class ShareAdministration:
         async with self._reserved(group_id, check=lambda group: group.check_unread(topics)) as group:
             known = group.topics.keys() & set(topics.values())
             await self._clear(group_id, sorted(known))
-            await self._run(group_id, lambda current: current.remove_topics(known))
+            await self._cluster.run(group_id, lambda current: current.remove_topics(known))
             return known
 
     async def delete_group(self, group_id: str) -> None:
         async with self._reserved(group_id) as group:
             await self._clear(group_id, list(group.topics))
-            await called_back(lambda done: self._coordinators.machine(group_id).delete_group(group_id, done, done))
+            await called_back(lambda done: self._cluster.coordinators.machine(group_id).delete_group(group_id, done, done))
 
     async def _clear(self, group_id: str, topic_ids: list[bytes]) -> None:
-        await self._sync.wait()  # a partition that was just added may have state, too
+        await self._cluster.metadata.wait()  # a partition that was just added may have state, too
         image = self._image()
         topics = [image.trash[one].topic if one in image.trash else image.topics_by_id.get(one) for one in topic_ids]
         partitions = [partition.group_id for topic in topics if topic is not None for partition in topic.partitions]

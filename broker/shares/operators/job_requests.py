@@ -8,15 +8,13 @@ from functools import partial
 
 import msgspec
 
-from broker.coordinator.groups.machine import GroupsMachine
-from broker.coordinator.groups.share.group import ShareGroup
-from broker.coordinator.runtime.coordinators import Coordinators
-from broker.metadata.image import TopicImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_6, check_finalized
 from broker.metadata.operations.controller import sleep
 from broker.partition.shares import Progress
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import TIMEOUT_MS, PeerCall, Peers, called_back
+from broker.shares.base.peers import TIMEOUT_MS, PeerCall, called_back
 from broker.shares.delivery.queue import Queue
 from broker.shares.delivery.table import QueueTable
 from broker.shares.reports.job_scan import JobScan
@@ -44,39 +42,34 @@ class _QueueId(msgspec.Struct, frozen=True):
 class JobRequests:
     """Forwards these requests on the coordinator, and answers them on the leader. All methods raise KafkaError."""
 
-    def __init__(self, context: ShareContext, table: QueueTable, coordinators: Coordinators[GroupsMachine], peers: Peers) -> None:
+    def __init__(self, context: ShareContext, cluster: Cluster, table: QueueTable) -> None:
+        self._cluster = cluster
         self._context = context
         self._table = table
-        self._coordinators = coordinators
-        self._peers = peers
-        self._queries = PeerCall(peers, "share.jobs", tuple[_QueueId, JobQuery], JobAnswer, self._serve_query)
-        self._actions = PeerCall(peers, "share.touch", tuple[_QueueId, JobAction, Spans], ActionResult, self._serve_action)
+        self._queries = PeerCall(cluster.peers, "share.jobs", tuple[_QueueId, JobQuery], JobAnswer, self._serve_query)
+        self._actions = PeerCall(cluster.peers, "share.touch", tuple[_QueueId, JobAction, Spans], ActionResult, self._serve_action)
 
     # On the coordinator
 
     async def query(self, group: str, topic: TopicImage, query: JobQuery) -> JobAnswer:
         check_query(query)
         queue_id = self._queue_id(group, topic, query.partition)
-        return await self._queries.ask(self._peers.leader_of(GroupId(queue_id.partition_id)), (queue_id, query))
+        return await self._queries.ask(self._cluster.peers.leader_of(GroupId(queue_id.partition_id)), (queue_id, query))
 
     async def act(self, group: str, topic: TopicImage, index: int, action: JobAction, spans: Spans) -> ActionResult:
         """Cancel or run jobs, and return when the change is committed. It can be repeated."""
         check_spans(spans)
         queue_id = self._queue_id(group, topic, index)
         if queue_id.has_unread_jobs:  # the coordinator must know each topic that has state of the group
-            managed = self._coordinators.machine(group).managed
-            await called_back(lambda done: managed.run(ShareGroup, group, lambda found: found.stored().add_topics([topic]), done, done, True))
-        return await self._actions.ask(self._peers.leader_of(GroupId(queue_id.partition_id)), (queue_id, action, spans))
+            await self._cluster.run(group, lambda found: found.stored().add_topics([topic]), create=True)
+        return await self._actions.ask(self._cluster.peers.leader_of(GroupId(queue_id.partition_id)), (queue_id, action, spans))
 
     def _queue_id(self, group: str, topic: TopicImage, index: int) -> _QueueId:
-        check_finalized(self._context.image(), RELEASE_0_6, "The list of jobs")
-        if not 0 <= index < len(topic.partitions):
-            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        found = self._coordinators.machine(group).managed.groups.get(group)
-        known = found if isinstance(found, ShareGroup) else None
+        partition_id = checked_partition(self._context.image(), topic, index, "The list of jobs")
+        known = self._cluster.find_group(group)
         if known is not None and known.reserved:
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, "The offsets of the group are being changed; try again.")
-        return _QueueId(group, topic.partitions[index].group_id, has_unread_jobs(group, known, topic, index))
+        return _QueueId(group, partition_id, has_unread_jobs(group, known, topic, index))
 
     # On the leader
 
@@ -141,6 +134,14 @@ def _cancel(queue: Queue, spans: Spans) -> ActionResult:
     if held:
         queue.cancelled_locks.add(held, queue.context.clock.now_ms() + queue.settings().lock_ms)
     return ActionResult(sum(count for count, _ in results), len(held))
+
+
+def checked_partition(image: MetadataImage, topic: TopicImage, index: int, feature: str) -> GroupId:
+    """Return the id of a partition that a request names. Raises KafkaError, also until the upgrade to 0.6.0 is finalized."""
+    check_finalized(image, RELEASE_0_6, feature)
+    if not 0 <= index < len(topic.partitions):
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    return topic.partitions[index].group_id
 
 
 def check_query(query: JobQuery) -> None:

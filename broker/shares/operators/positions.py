@@ -17,14 +17,15 @@ PARTITIONS_PER_CALL = 200
 _READ, _DELETE = -1, -2
 """A request has one of these in place of an offset to set."""
 
+FindPartition = Callable[[GroupId], Partition | None]
+"""Such a function also returns the partitions of deleted topics that can be restored."""
 _Question = tuple[str, list[tuple[bytes, int]]]
 
 
 class Positions:
     """Asks the leaders of partitions for these operations, and carries them out on this node."""
 
-    def __init__(self, table: QueueTable, find: Callable[[GroupId], Partition | None], peers: Peers) -> None:
-        """`find` also returns the partitions of deleted topics that can be restored."""
+    def __init__(self, table: QueueTable, find: FindPartition, peers: Peers) -> None:
         self._table = table
         self._find = find
         self._peers = peers

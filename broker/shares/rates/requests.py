@@ -6,13 +6,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.groups.share.rate_limiter import PAUSE_MS_MIN, TokenGrant
-from broker.coordinator.runtime.coordinators import Coordinators
-from broker.io.tasks import Tasks
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import PeerCall, Peers, coordinator_of
+from broker.shares.base.peers import PeerCall
 from chronik._kafka.errors import KafkaError
 
 
@@ -32,19 +30,17 @@ AskForTokens = Callable[[TokenRequest, Callable[[TokenGrant | None], None]], Non
 class TokenRequests:
     """Requests tokens from a group's coordinator, and answers such requests on the coordinator."""
 
-    def __init__(self, context: ShareContext, coordinators: Coordinators[GroupsMachine], peers: Peers, tasks: Tasks) -> None:
+    def __init__(self, context: ShareContext, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._context = context
-        self._coordinators = coordinators
-        self._peers = peers
-        self._tasks = tasks
-        self._call = PeerCall(peers, "share.credit", TokenRequest, TokenGrant, self._serve)
+        self._call = PeerCall(cluster.peers, "share.credit", TokenRequest, TokenGrant, self._serve)
 
     def ask(self, request: TokenRequest, done: Callable[[TokenGrant | None], None]) -> None:
-        self._tasks.spawn(self._ask(request, done))
+        self._cluster.tasks.spawn(self._ask(request, done))
 
     async def _ask(self, request: TokenRequest, done: Callable[[TokenGrant | None], None]) -> None:
         try:
-            coordinator = coordinator_of(request.group, self._coordinators, self._context.image(), self._peers)
+            coordinator = self._cluster.coordinator_of(request.group, self._context.image())
             grant = await self._call.ask(coordinator, request)
         except KafkaError:
             done(None)
@@ -52,7 +48,7 @@ class TokenRequests:
             done(grant)
 
     async def _serve(self, request: TokenRequest) -> TokenGrant:
-        group = self._coordinators.machine(request.group).managed.get(ShareGroup, request.group)
+        group = self._cluster.coordinators.machine(request.group).managed.get(ShareGroup, request.group)
         limits = self._context.settings(request.group).limits.of(request.topic)
         if limits.rate is None:
             return TokenGrant(0, PAUSE_MS_MIN)  # one of the two nodes has yet to hear of a change

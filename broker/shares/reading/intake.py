@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 from broker.partition.runs import Run
 from broker.shares.base.context import BLOCKED, UNREADABLE
-from broker.shares.reading.loader import READ_COST, Loader
+from broker.shares.reading.loader import Loader
 from broker.shares.reading.window import Window
 from broker.shares.state.ledger import RUNS_PER_STEP, Ledger
 from chronik._jobs.delays import DELIVER_AT
@@ -52,10 +52,7 @@ class Intake:
             return 0
         window = loader.new
         if window is None or not window.covers(ledger.end_offset):
-            if loader.busy or loader.error:
-                return 0
-            loader.read_new(ledger.end_offset, settings.read_committed)
-            return READ_COST
+            return loader.maybe_read_new(ledger.end_offset, settings.read_committed)
         count = min(room, len(window.runs))
         parked_before = ledger.waiting.parked
         for _ in range(count):

@@ -124,10 +124,7 @@ class Loader:
         offset = spans[0][0]
         window = self.find(offset)
         if window is None and offset >= self.partition.log_start_offset:
-            if self.busy or self.error:
-                return 0
-            self.read_old(self._nearby(spans), TURNS_READ)
-            return READ_COST
+            return self.maybe_read_old(self._nearby(spans), TURNS_READ)
         if window is not None and window.next_offset(offset) == offset:
             place = window.place_of(offset)
             if place not in window.opened and window.stops[place] - window.firsts[place] > 1:
@@ -153,17 +150,24 @@ class Loader:
         window = self.find(offset)
         return window is not None and len(window.data) > LARGE_BYTES
 
-    def read_new(self, offset: int, read_committed: bool) -> None:
+    def maybe_read_new(self, offset: int, read_committed: bool) -> int:
+        """Start to read the window of new records. Return the cost, or 0 if the last read runs or has failed."""
+        if self.busy or self.error:
+            return 0
         if self.is_by_key and self.new is not None and not self.is_lean():
             self.old = [self.new, *self.old[: OLD_WINDOWS_MAX - 1]]
         self.new = None
         self._read(offset, self._ahead_bytes, read_committed, self._inspect)
+        return READ_COST
 
-    def read_old(self, run: Run, times: int = 1) -> None:
-        """Read the records of `run`, and what follows up to so many times their size."""
+    def maybe_read_old(self, run: Run, times: int = 1) -> int:
+        """Start to read the records of `run`, and what follows up to so many times their size. Return the cost, as `maybe_read_new` does."""
+        if self.busy or self.error:
+            return 0
         del self.old[0 if self.is_lean() else OLD_WINDOWS_MAX - 1 :]
         size = self.partition.available_bytes(run.first) - self.partition.available_bytes(run.stop)
         self._read(run.first, times * size, False, self._keep_old)
+        return READ_COST
 
     def open(self, window: Window, place: int) -> int:
         """Add a batch to `window.opened`. Return the cost, or 0 if the caller must wait for `loaded`."""

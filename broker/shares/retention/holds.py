@@ -10,18 +10,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from broker.coordinator.groups.machine import GroupsMachine
-from broker.coordinator.groups.share.group import ShareGroup
-from broker.coordinator.runtime.coordinators import Coordinators
 from broker.io.steps import LOOK, Steps
-from broker.io.tasks import OneAtATime, Tasks
+from broker.io.tasks import OneAtATime
 from broker.metadata.levels import RELEASE_0_5, RELEASE_0_6, is_finalized
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.settings.share_groups import RETENTION_HOLD
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.metadata_sync import MetadataSync
-from broker.shares.base.peers import PeerCall, Peers, coordinator_of
+from broker.shares.base.peers import PeerCall
 from broker.shares.base.topics import named_group
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.retention.held import Held, by_topic, holder_text
@@ -61,30 +58,20 @@ class _Expired:
 class RetentionHolds:
     """Tells retention how far it may delete, and starts thinning. It implements `broker.replicas.retention.Queues`."""
 
-    def __init__(
-        self,
-        context: ShareContext,
-        sync: MetadataSync,
-        coordinators: Coordinators[GroupsMachine],
-        peers: Peers,
-        tasks: Tasks,
-        awaits_index: Callable[[Partition], bool],
-    ) -> None:
+    def __init__(self, context: ShareContext, cluster: Cluster, awaits_index: Callable[[Partition], bool]) -> None:
+        self._cluster = cluster
         self._awaits_index = awaits_index
         """This function says whether a dead-letter partition must first get its index."""
         self._context = context
-        self._sync = sync
-        self._coordinators = coordinators
-        self._peers = peers
-        self._asking = OneAtATime(tasks.spawn)
+        self._asking = OneAtATime(cluster.tasks.spawn)
         self._confirmed: dict[GroupId, tuple[int, bool]] = {}
         """This says until when a partition's next deletion may rely on the last answers, and whether the settings were current, too."""
         self._expired: dict[GroupId, _Expired] = {}
-        self._thinning = OneAtATime(tasks.spawn)
+        self._thinning = OneAtATime(cluster.tasks.spawn)
         self._measure_ms = 0
         self.held: Mapping[str, Held] = {}
         """The partitions that this node leads keep this much beyond their retention, by topic."""
-        self._uses = PeerCall(peers, "share.uses", tuple[bytes, list[str]], bool, self._serve_uses)
+        self._uses = PeerCall(cluster.peers, "share.uses", tuple[bytes, list[str]], bool, self._serve_uses)
 
     def allowed(self, partition: Partition, offset: int) -> int:
         """Return how far the log start may move towards `offset` now. If the cluster must confirm more, ask it in the background."""
@@ -193,7 +180,7 @@ class RetentionHolds:
         context = self._context
         try:
             if needs_settings:
-                await self._sync.wait()
+                await self._cluster.metadata.wait()
             absent = await self._find_user(partition.topic_id, self._absent_holders(partition))
         except KafkaError as error:
             context.troubles.report(WAITING, f"expired records of {partition.topic} are not deleted, because a share group may hold them: {error}")
@@ -224,13 +211,13 @@ class RetentionHolds:
 
     async def _is_used(self, topic_id: bytes, groups: Sequence[str]) -> bool:
         image = self._context.image()
-        if self._coordinators.topic not in image.topics:
+        if self._cluster.coordinators.topic not in image.topics:
             return False  # no group has ever had a member
         by_node: dict[int, list[str]] = {}
         for group in groups:
-            by_node.setdefault(coordinator_of(group, self._coordinators, image, self._peers), []).append(group)
+            by_node.setdefault(self._cluster.coordinator_of(group, image), []).append(group)
         for node, own in by_node.items():
-            is_older = node != self._peers.node_id and node in image.brokers and image.brokers[node].feature_level < RELEASE_0_5
+            is_older = node != self._cluster.peers.node_id and node in image.brokers and image.brokers[node].feature_level < RELEASE_0_5
             if not is_older and await self._uses.ask(node, (topic_id, own)):
                 return True
         return False
@@ -238,8 +225,8 @@ class RetentionHolds:
     async def _serve_uses(self, question: tuple[bytes, list[str]]) -> bool:
         """Answer on a coordinator. This writes nothing, so retention also works with full disks."""
         topic_id, names = question
-        groups = (self._coordinators.machine(name).managed.groups.get(name) for name in names)
-        return any(isinstance(group, ShareGroup) and topic_id in group.topics for group in groups)
+        groups = map(self._cluster.find_group, names)
+        return any(group is not None and topic_id in group.topics for group in groups)
 
 
 def _thinning_end(partition: Partition, holders: Sequence[str], expired_offset: int) -> int:

@@ -35,6 +35,7 @@ from broker.partition.context import PartitionContext
 from broker.security.session import Session
 from broker.serving.broker import QuorumStatus, ReplicaSize
 from broker.settings import broker_settings
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
 from broker.shares.base.peers import Peers
 from broker.shares.service import ShareService
@@ -409,7 +410,7 @@ class FakeBroker:
         self.coordination = Coordination(topics, lambda: self.image, self.settings, self.clock, self.wall_time_ms)
         context = ShareContext(PartitionContext(self.clock, self.wall_time_ms, bool), lambda: self.image, self.settings, MemoryBudget(1 << 30))
         peers = Peers(1, self.leaders, SimpleNamespace(serve=lambda method, handler: None))
-        self.shares = ShareService(context, {}, {}.get, self.coordination.groups, self.controller, peers, Tasks(print))
+        self.shares = ShareService(context, Cluster(peers, self.coordination.groups, self.controller, Tasks(print)), {}, {}.get)
 
     def wall_time_ms(self) -> int:
         return 1_700_000_000_000

@@ -122,10 +122,12 @@ def test_a_topic_with_a_rate_is_not_passed_over_by_a_busy_one():
 
 
 def test_jobs_that_wait_for_a_lost_coordinator_are_not_ok(monkeypatch):
-    monkeypatch.setattr("broker.shares.rates.requests.coordinator_of", lambda *_: -1)
     bench = Bench({RATE: "100/s"})
+    member = bench.join()
+    assert get(member) == []  # the queue needs its coordinator to begin
+    monkeypatch.setattr("broker.shares.base.cluster.Cluster.coordinator_of", lambda *_: -1)
     send(bench, "ab")
-    assert get(bench.join()) == []
+    assert get(member) == []
     assert reasons(bench) == ("warning", [("no_coordinator", 2)])
 
 
