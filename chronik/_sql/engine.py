@@ -19,6 +19,9 @@ from chronik._sql.hints import unused_hint
 from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.loading.pointer import check_writes_no_topic
 from chronik._sql.names import Mention, Name, defines, mentions, selects_whole_rows, split_statements, table_names
+from chronik._sql.numbers.fitting import Fitting
+from chronik._sql.numbers.plans import Planner
+from chronik._sql.numbers.stored import StoredRows
 from chronik._sql.pitfalls import Pitfalls
 from chronik._sql.relation import adopt
 from chronik._sql.report import Misfits, Report
@@ -81,6 +84,11 @@ class Engine:
         self.connection.execute(_SETUP)
         self._views: set[str] = set()
         self._added: set[str] = set()
+        self._files: dict[str, StoredRows] = {}
+        """Those of the added tables whose types we have chosen."""
+        self._frames: dict[str, duckdb.DuckDBPyRelation] = {}
+        """The other added tables."""
+        self._planner = Planner(self.connection)
         self._in_definitions: dict[str, _Use] = {}
         """Topics that the user's views and macros read, by the names of our views. Each statement gets their current ends."""
         self._defined_mentions: list[Mention] = []
@@ -164,14 +172,15 @@ class Engine:
                 self._note_hidden(topic, is_string=data[name.start] == ord("'"))
         named = mentions(data)
         self._mentions += named
-        self._register(views, writes_json=_COPY_TO_JSON.match(statement) is not None)
+        prepared = b"".join([*parts, data[end:]]).decode()
+        self._register(views, prepared)
         self._note_cuts(uses, views, named)
         self._note_unused_types()
         if _DEFINITION.match(statement):
             self._in_definitions = views
             self._defined_mentions += named
         self._may_have_tables |= _MAY_ADD_TABLES.match(statement) is not None
-        return b"".join([*parts, data[end:]]).decode()
+        return prepared
 
     def _note_hidden(self, topic: str, is_string: bool) -> None:
         """A topic has precedence over a file or a table of its name."""
@@ -210,6 +219,13 @@ class Engine:
         is_relation = isinstance(table, duckdb.DuckDBPyRelation)
         self.connection.register(name, adopt(self.connection, table) if is_relation else table)  # type: ignore[arg-type]
         self._added.add(name.lower())
+        self._frames[name] = self.connection.sql('from "{}"'.format(name.replace('"', '""')))
+
+    def add_rows(self, name: str, rows: StoredRows) -> None:
+        """The rows of a load's files. Each statement may see their numbers with other types."""
+        self.connection.register(name, rows.rows)
+        self._added.add(name.lower())
+        self._files[name] = rows
 
     def _topic_of(self, name: str) -> str | None:
         """SQL ignores case, so `from Orders` finds orders, unless that is ambiguous."""
@@ -223,22 +239,34 @@ class Engine:
         self._failures[name] = None
         return None
 
-    def _register(self, views: Mapping[str, _Use], writes_json: bool) -> None:
+    def _register(self, views: Mapping[str, _Use], statement: str) -> None:
         for view in self._views:
             self.connection.unregister(view)
         self._views.clear()
+        tables = self._tables_of(views)
+        self._planner.remember(statement)
+        choice = Fitting(self._planner, statement, {**tables, **self._files}, self._frames).choose(self._report.note)
+        for name, rows in self._files.items():
+            self.connection.register(name, rows.retyped(choice[name]) if name in choice else rows.rows)
+        writes_json = _COPY_TO_JSON.match(statement) is not None
+        for view, own in tables.items():
+            table = own.retyped(choice[view]) if view in choice else own
+            pitfalls = Pitfalls(table, self._mentions, self._report.note, views[view].is_latest, writes_json)
+            self._pitfalls.append(pitfalls)
+            self.connection.register(view, Dataset(table, pitfalls.watch))
+            self._views.add(view)
+
+    def _tables_of(self, views: Mapping[str, _Use]) -> dict[str, Table]:
+        """Without the topics that are refused or missing."""
+        tables = {}
         for view, use in views.items():
             try:
-                table = self.table(use.topic, self._window_of(use, views))
+                tables[view] = self.table(use.topic, self._window_of(use, views))
             except SqlError as error:
                 if error.kind not in ("denied", "not_found"):
                     raise
                 self._failures[use.topic] = error
-                continue
-            pitfalls = Pitfalls(table, self._mentions, self._report.note, use.is_latest, writes_json)
-            self._pitfalls.append(pitfalls)
-            self.connection.register(view, Dataset(table, pitfalls.watch))
-            self._views.add(view)
+        return tables
 
     def topics(self) -> list[str]:
         if self._names is None:

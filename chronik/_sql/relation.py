@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, wraps
 from typing import Any, NamedTuple
@@ -10,9 +10,12 @@ from weakref import WeakKeyDictionary
 
 from duckdb import ConversionException, DuckDBPyConnection, DuckDBPyRelation, InvalidInputException
 
+from chronik._sql.types import DIGITS_MAX
+
 _UNPRINTED = ("_headers", "_tombstone", "_error", "_raw", "_schema_id", "_schema_name")
 """DuckDB leaves out the middle of a table that is too wide. These would be printed in place of the fields."""
 _COMBINING = ("join", "cross", "union", "union_by_name", "except_", "intersect")
+_OF_SETS = ("union", "except_", "intersect")
 _READING = ("fetchall", "fetchnumpy", "df", "pl", "to_arrow_table", "show")
 
 
@@ -78,14 +81,36 @@ def _combining(combine: Callable[..., DuckDBPyRelation]) -> Callable[..., DuckDB
     def method(self: DuckDBPyRelation, *arguments: Any, **options: Any) -> DuckDBPyRelation:
         connection, hints, _ = _ORIGINS[self]
         try:
-            combined = combine(self, *arguments, **options)
+            combined = _combined(combine, self, arguments, options)
         except InvalidInputException:  # DuckDB has no public way to ask for the connection of a relation
             if not arguments:
                 raise
-            combined = combine(self, adopt(connection, arguments[0]), *arguments[1:], **options)
+            combined = _combined(combine, self, [adopt(connection, arguments[0]), *arguments[1:]], options)
         return as_result(connection, combined, hints)
 
     return method
+
+
+def _combined(combine: Callable[..., DuckDBPyRelation], one: DuckDBPyRelation, arguments: Sequence[Any], options: dict[str, Any]) -> DuckDBPyRelation:
+    """A set operation is made again if DuckDB would round the decimals of one side to those of the other."""
+    combined = combine(one, *arguments, **options)
+    if combine.__name__ not in _OF_SETS or not arguments:
+        return combined
+    sides = one, arguments[0]
+    wanted = [max(_scale(left), _scale(right)) for left, right in zip(*(side.types for side in sides), strict=True)]
+    rounded = {number: scale for number, (scale, kind) in enumerate(zip(wanted, combined.types, strict=True), 1) if 0 <= _scale(kind) < scale}
+    return combine(*(_with_scales(side, rounded) for side in sides)) if rounded else combined
+
+
+def _scale(kind: Any) -> int:
+    """-1 unless it is a decimal."""
+    return int(dict(kind.children)["scale"]) if kind.id == "decimal" else -1
+
+
+def _with_scales(relation: DuckDBPyRelation, scales: Mapping[int, int]) -> DuckDBPyRelation:
+    """`scales`: by the number of a column."""
+    casts = {number: f"::decimal({DIGITS_MAX}, {scale})" for number, scale in scales.items()}
+    return relation.project(", ".join(f"#{number}{casts.get(number, '')} as {_quoted(name)}" for number, name in enumerate(relation.columns, 1)))
 
 
 def _printed(relation: DuckDBPyRelation) -> str:

@@ -22,6 +22,7 @@ from chronik._sql.hints import hinted, parse_hints, paths_of
 from chronik._sql.inference import Inference
 from chronik._sql.link import Link
 from chronik._sql.new_fields import NewFields
+from chronik._sql.numbers.digits import Digits, measure, number_types, with_numbers
 from chronik._sql.pruning import Filter
 from chronik._sql.records import BatchError, Records
 from chronik._sql.report import Misfits, Report
@@ -84,6 +85,8 @@ class Table:
         for form in forms:
             if form.note:
                 report.note(form.note)
+        self._writers = writers
+        self._forms = forms
         self._columns = Columns(writers, *forms)
         self.schema = self._columns.schema
         self.renamed = self._columns.renamed
@@ -94,6 +97,28 @@ class Table:
         """The same records of a topic with fields, with `_value` as a further column."""
         table = copy(self)
         table.schema = self.schema.append(VALUE_BYTES)
+        return table
+
+    def digits(self) -> list[Digits]:
+        """Of each number in `schema`. Reads the sample again."""
+        chunks = sample(self._link, self._topic, self._spans, self._window.sample)
+        rows = (self._columns.convert(records, self.schema.names).batch.to_struct_array() for records in chunks)
+        return measure(pa.struct(self.schema), rows)
+
+    def may_retype(self) -> list[bool]:
+        """Of each number in `schema`: those of the values may, but a double only if JSON has its digits."""
+        content = {field.name for field in content_of(self.schema)}
+        numbers = [(field.name, kind) for field in self.schema for kind in number_types(field.type)]
+        return [name in content and (self.is_json or pa.types.is_decimal(kind)) for name, kind in numbers]
+
+    def retyped(self, numbers: Sequence[pa.DataType]) -> Table:
+        """The same records, with these types for the numbers in `schema`."""
+        wanted = pa.schema(with_numbers(pa.struct(self.schema), iter(numbers)))
+        key, value = self._forms
+        kind = with_numbers(value.type, number_types(pa.struct(content_of(wanted))))
+        table = copy(self)
+        table._columns = Columns(self._writers, key, replace(value, type=kind))
+        table.schema = table._columns.schema
         return table
 
     @property

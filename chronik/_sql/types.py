@@ -19,6 +19,8 @@ TIME_MS_MAX = 253_402_300_799_999
 """The end of the year 9999. Python's datetime cannot hold later times."""
 TIME_MS_MIN = -62_135_596_800_000
 DIGITS_MAX = 38
+SHORT_DIGITS_MAX = 18
+"""DuckDB computes with 64 bits if no operand has more digits, so a product of such decimals soon overflows."""
 SCALE_MIN = 9
 """A decimal gets at least so many digits after the point if there is room, for values after the sample."""
 DECIMALS = [pa.decimal128(DIGITS_MAX, scale) for scale in (SCALE_MIN, 18, 28, 32, 0)]
@@ -60,6 +62,11 @@ def is_number(kind: pa.DataType) -> bool:
 def decimal(whole_digits: int, scale: int) -> pa.DataType:
     """With room for more whole digits. JSON if no decimal has so many."""
     return pa.decimal128(DIGITS_MAX, scale) if whole_digits + scale <= DIGITS_MAX else JSON
+
+
+def measured_decimal(whole_digits: int, scale: int) -> pa.DataType:
+    """For values that are all known. With 38 digits, DuckDB would round any decimal with a longer fraction that it meets."""
+    return pa.decimal128(max(whole_digits + scale, SHORT_DIGITS_MAX + 1), scale)
 
 
 def _unify_numbers(one: pa.DataType, other: pa.DataType) -> pa.DataType:

@@ -1,4 +1,4 @@
-"""Random tables are loaded in each way, copied and exported. Each cell must arrive exactly, or a message must name it."""
+"""Random tables are loaded in each way, copied and exported, and random queries combine price lists. Each cell must arrive exactly, or a message must name it."""
 
 import csv
 import os
@@ -30,6 +30,7 @@ from cli.ctl.sql_into import run_into
 from tests.conditions import WAIT_S
 from tests.delta_reader import read_rows
 from tests.examples import examples
+from tests.random_queries import in_order, random_query
 from tests.random_tables import ROW, answer, check_stored, is_same, random_table
 
 exact = msgspec.json.Decoder(float_hook=Decimal).decode
@@ -172,6 +173,15 @@ def check_exported(user, topic, stored, folder):
         assert is_same(given, found), (given, found)
 
 
+def check_query(user, seed, folder):
+    def produce(topic, values, headers):
+        user.write(topic, pa.table({"_value": values, "_headers": [[{"key": key, "value": value} for key, value in headers]] * len(values)}), {})
+
+    query, cells = random_query(random.Random(seed), folder, produce, f"s{seed}")
+    stored = [exact(one.value)["v"] for one in user.node.records(user.load(user.into, query))]
+    assert (in_order(stored), user.said) == (in_order(cells), ""), query
+
+
 def check_table(user, seed, folder):
     """Returns whether the table was loaded without a question."""
     chance = random.Random(seed)
@@ -204,6 +214,7 @@ def test_each_cell_arrives_exactly_or_is_named(user, tmp_path):
     for seed in range(start, end):
         try:
             loaded += check_table(user, seed, tmp_path / str(seed))
+            check_query(user, seed, tmp_path)
         except Exception as error:
             error.add_note(f"seed {seed}")
             raise

@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 from chronik._sql.json_values import is_double
 from chronik._sql.loading.csv_options import CsvOptions, Doubt
 from chronik._sql.loading.csv_rows import PlaceOf
-from chronik._sql.types import DIGITS_MAX, JSON
+from chronik._sql.types import DIGITS_MAX, JSON, measured_decimal
 
 WORDS_MIN = 1000
 """A column that begins with so many words, and little else, is text."""
@@ -219,7 +219,7 @@ class CsvColumn:
         if whole + scale > DIGITS_MAX:
             self._ask(next(iter(self._counts)), f"is in a column that needs more than {DIGITS_MAX} digits")
             return pa.string()
-        return pa.decimal128(DIGITS_MAX, scale) if scale or whole > 19 or (whole > 18 and kinds != {"integer"}) else pa.int64()
+        return measured_decimal(whole, scale) if scale or whole > 19 or (whole > 18 and kinds != {"integer"}) else pa.int64()
 
     def _type_with_exponents(self, cells: pa.ChunkedArray) -> pa.DataType:
         """R writes the integer 100000 as 1e+05, so an exponent alone makes no float."""
@@ -236,7 +236,7 @@ class CsvColumn:
         if are_doubles:
             return pa.float64()
         if whole + scale <= DIGITS_MAX:
-            return pa.decimal128(DIGITS_MAX, scale)
+            return measured_decimal(whole, scale)
         self._ask(min(self._counts.keys() & _EXPONENTS), f"is in a column that neither a double nor {DIGITS_MAX} digits can hold")
         return pa.string()
 

@@ -15,7 +15,7 @@ from chronik._sql.errors import SqlError
 from chronik._sql.fixing import is_bytes, is_text
 from chronik._sql.loading.json_text import as_json, leaf_types
 from chronik._sql.loading.reading import Part, Reading, Rows, names_of
-from chronik._sql.types import DIGITS_MAX, JSON, NULL
+from chronik._sql.types import DIGITS_MAX, JSON, NULL, measured_decimal
 
 BATCH_ROWS = 65_536
 _UNITS = ("s", "ms", "us", "ns")
@@ -185,7 +185,7 @@ def _wider(one: pa.DataType, other: pa.DataType) -> pa.DataType:
         return JSON
     whole = max(kind.precision - kind.scale if types.is_decimal(kind) else 20 for kind in both)
     scale = max(kind.scale if types.is_decimal(kind) else 0 for kind in both)
-    return pa.decimal128(DIGITS_MAX, scale) if whole + scale <= DIGITS_MAX else JSON
+    return measured_decimal(whole, scale) if whole + scale <= DIGITS_MAX else JSON
 
 
 def _fitted(array: pa.Array, field: pa.Field, path: str) -> pa.Array:

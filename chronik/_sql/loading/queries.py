@@ -18,6 +18,7 @@ from chronik._sql.loading.inputs import Input, of_copy, of_relation
 from chronik._sql.loading.iso_times import with_times
 from chronik._sql.loading.json_text import as_json, leaf_types, plain_texts
 from chronik._sql.names import selects_whole_rows, split_statements
+from chronik._sql.numbers.stored import StoredRows
 from chronik._sql.types import DIGITS_MAX, JSON, renamed_fields, sql_names
 
 
@@ -96,7 +97,7 @@ class Query:
         folder = f"file {next(self._numbers)}"
         view = '"memory"."{}"."{}"'.format(folder, name.alias.replace('"', '""'))
         rows = self._files.store(schema, converted())
-        self._engine.add_table(f"rows of {folder}", rows)
+        self._engine.add_rows(f"rows of {folder}", StoredRows(rows, self._files.store))
         columns = ", ".join(self._columns_with_times(rows, selection)) if selection.has_times else "*"
         self._engine.connection.execute(f'create schema "memory"."{folder}"; create view {view} as select {columns} from "rows of {folder}"')
         return view

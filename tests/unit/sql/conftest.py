@@ -1,6 +1,7 @@
 import pytest
 
 from tests.memory_source import MemorySource
+from tests.unit.sql.loader import Loader
 from tests.unit.sql.scene import Scene
 
 
@@ -12,3 +13,9 @@ def source():
 @pytest.fixture
 def scene(tmp_path):
     return Scene(tmp_path)
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return Loader()

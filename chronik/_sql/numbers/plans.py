@@ -1,0 +1,158 @@
+"""Finds the places in DuckDB's plan of a statement where a number can be rounded or overflow.
+
+DuckDB gives two decimals a common type with the whole digits of the larger. If that needs more than 38 digits, it drops some after the point.
+Beside a double, any number becomes a double. It serializes no plan that reads Arrow, so the plan is made for empty tables of the same types.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import duckdb
+import pyarrow as pa
+
+from chronik._sql.types import DIGITS_MAX, SHORT_DIGITS_MAX
+
+WHOLE_DIGITS_MIN = 10
+"""A sum or product with less room before the point may well overflow."""
+_ARITHMETIC = ("+", "-", "*")
+_CHOOSING = re.compile(
+    r"LOGICAL_(PROJECTION|EXPRESSION_GET)|OPERATOR_COALESCE|CASE_EXPR|WINDOW_(LAG|LEAD)|least|greatest|(list|array|unpivot|map)_\w+"
+)
+"""The operators and functions that pass the values of several arguments on."""
+_WRITTEN_DECIMAL = re.compile(r"\b(?:decimal|numeric)\s*\(\s*(\d+)\s*(?:,\s*(\d+)\s*)?\)", re.IGNORECASE)
+_WRITTEN_DOUBLE = re.compile(r"(::|\bas)\s*(double|float8)\b", re.IGNORECASE)
+_PLAN = "select json_serialize_plan(?, skip_null := true, skip_empty := true)"
+
+Node = dict[str, Any]
+Tables = Mapping[str, pa.Schema | duckdb.DuckDBPyRelation]
+
+
+class Rounding(NamedTuple):
+    """A decimal with `scale` digits after the point is converted to a type that has only `kept`."""
+
+    scale: int
+    kept: int
+
+
+@dataclass(slots=True)
+class Risks:
+    """What the plan of one statement does to numbers, without the casts that the user has written."""
+
+    roundings: list[Rounding] = field(default_factory=list)
+    doubles: int = 0
+    """The places where an integer or a decimal is passed on as a double."""
+    overflows: int = 0
+    """The sums and products whose type has little room."""
+
+
+class Planner:
+    """Plans statements on a second connection to the database. That sees the user's tables, views and macros, unless they are temporary."""
+
+    def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
+        self._cursor = connection.cursor()
+        self._cursor.execute("set python_enable_replacements = false")
+        self._written: set[tuple[int, int]] = set()
+        """The digits and scale of each decimal type that a statement has named, also in a view or macro."""
+
+    def remember(self, statement: str) -> None:
+        self._written.update((int(digits), int(scale or 0)) for digits, scale in _WRITTEN_DECIMAL.findall(statement))
+
+    def risks(self, statement: str, tables: Tables) -> Risks | None:
+        """None if the statement has a mistake, or if DuckDB cannot serialize its plan, as with its own reader of CSV."""
+        try:
+            plan = json.loads(self._plan(statement, tables))
+        except (duckdb.Error, RecursionError):
+            return None
+        if plan["error"]:
+            return None
+        wants_doubles = _WRITTEN_DOUBLE.search(statement) is not None
+        risks = Risks()
+        for parent, node in _nodes(plan):
+            if node["type"] == "OPERATOR_CAST":
+                counts_doubles = _CHOOSING.fullmatch(parent) is not None and not wants_doubles
+                self._add_cast(node, risks, counts_doubles)
+            elif _name(node) in _ARITHMETIC:
+                risks.overflows += _lacks_room(node["return_type"])
+        return risks
+
+    def _plan(self, statement: str, tables: Tables) -> str:
+        self._cursor.begin()
+        try:
+            for name, table in tables.items():
+                self._cursor.execute(f"create temp table {_quoted(name)} as {self._no_rows(table)}")
+            return str(self._cursor.execute(_PLAN, [statement]).fetchall()[0][0])
+        finally:
+            self._cursor.rollback()
+
+    def _no_rows(self, table: pa.Schema | duckdb.DuckDBPyRelation) -> str:
+        """A query with the columns of the table. A relation is not run, because some can be read only once."""
+        if isinstance(table, pa.Schema):
+            self._cursor.register("no rows", pa.Table.from_batches([], table))
+            return 'from "no rows"'
+        columns = (f"null::{kind} as {_quoted(name)}" for name, kind in zip(table.columns, table.types, strict=True))
+        return f"select {', '.join(columns)} limit 0"
+
+    def _add_cast(self, cast: Node, risks: Risks, counts_doubles: bool) -> None:
+        for source, target in _pairs(cast["arguments"][0], cast["return_type"]):
+            if target["id"] == "DOUBLE":
+                risks.doubles += counts_doubles and source["id"] in ("DECIMAL", "BIGINT", "UBIGINT", "HUGEINT")
+            elif source["id"] == target["id"] == "DECIMAL":
+                _, scale = _digits(source)
+                digits, kept = _digits(target)
+                is_written = digits <= SHORT_DIGITS_MAX or (digits, kept) in self._written
+                if kept < scale and not is_written:
+                    risks.roundings.append(Rounding(scale, kept))
+
+
+def _nodes(plan: Node) -> Iterator[tuple[str, Node]]:
+    """Yield the operators and expressions, each with the name of the one that contains it."""
+    waiting: list[tuple[str, Any]] = [("", plan)]
+    while waiting:
+        parent, item = waiting.pop()
+        if isinstance(item, list):
+            waiting += [(parent, one) for one in item]
+        elif isinstance(item, dict):
+            if "expression_class" in item or str(item.get("type")).startswith("LOGICAL_"):
+                yield parent, item
+                parent = _name(item)
+            waiting += [(parent, one) for one in item.values()]
+
+
+def _name(node: Node) -> str:
+    return str(node["qname"]["path"][-1] if node["type"] == "BOUND_FUNCTION" else node["type"])
+
+
+def _pairs(source: Node, target: Node) -> Iterator[tuple[Node, Node]]:
+    """The types of single values before and after a cast."""
+    own = source.get("type_info", {})
+    new = target.get("type_info", {})
+    if "child_type" in own and "child_type" in new:
+        yield from _pairs(own["child_type"], new["child_type"])
+    elif "child_types" in own and "child_types" in new:
+        by_name = {one["first"].lower(): one["second"] for one in new["child_types"] if one.get("first")}
+        for child, in_place in zip(own["child_types"], new["child_types"], strict=False):
+            yield from _pairs(child["second"], by_name.get(child.get("first", "").lower(), in_place["second"]))
+    else:
+        yield source, target
+
+
+def _digits(kind: Node) -> tuple[int, int]:
+    """All digits of a decimal type, and those after the point."""
+    return kind["type_info"]["width"], kind["type_info"].get("scale", 0)
+
+
+def _lacks_room(kind: Node) -> bool:
+    """DuckDB keeps a result at 18 digits if its operands have no more, and at 38 in any case."""
+    if kind["id"] != "DECIMAL":
+        return False
+    digits, scale = _digits(kind)
+    return digits == SHORT_DIGITS_MAX or DIGITS_MAX - scale < WHOLE_DIGITS_MIN
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'

@@ -1,0 +1,125 @@
+"""No query rounds a number, or overflows, because of the types that its files and topics got."""
+
+import os
+import random
+from decimal import Decimal
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+from chronik._sql import api
+from chronik._sql.window import Window
+from tests.examples import examples
+from tests.memory_source import MemorySource
+from tests.random_queries import in_order, random_query
+
+TYPED = [("chronik.types", b"price=decimal")]
+THIRD = Decimal(1) / 3
+
+
+@pytest.mark.slow
+def test_random_queries_give_the_cells_of_pythons_decimal(load, tmp_path):
+    """SEEDS=100-200 tries others."""
+
+    def produce(topic, values, headers):
+        load.source.produce(topic, *values, headers=headers)
+
+    for seed in range(*map(int, os.environ.get("SEEDS", f"0-{examples(40)}").split("-"))):
+        query, cells = random_query(random.Random(seed), tmp_path, produce, f"s{seed}")
+        found = [row["v"] for row in load.query(query)]
+        assert (in_order(found), load.said) == (in_order(cells), ""), (seed, query)
+
+
+@pytest.fixture
+def lists(load):
+    Path("a.csv").write_text("id,price\n1,10.5\n")
+    Path("b.csv").write_text("id,price\n2,10.25\n3,0.04\n")
+    return load
+
+
+def prices(rows):
+    return [str(row["price"]) for row in rows]
+
+
+def test_a_union_of_price_lists_keeps_each_price(lists):
+    assert prices(lists.query("from 'a.csv' union all from 'b.csv'")) == ["10.50", "10.25", "0.04"]
+    assert prices(lists.query("create table t as from 'a.csv'; from t union all from 'b.csv'")) == ["10.50", "10.25", "0.04"]
+
+
+def test_a_long_product_of_prices_does_not_overflow(load):
+    Path("a.csv").write_text("price,rate,other\n9999999.99,1.123456789,0.5\n")
+    (row,) = load.query("select price * price * rate as product, coalesce(price, other) as price from 'a.csv'")
+    assert row == {"product": Decimal("112345678675308.6423123456789"), "price": Decimal("9999999.99")}
+
+
+def test_a_rounding_that_no_types_prevent_is_named_with_a_cast_that_helps(lists):
+    query = "select sum(price * 0.015) as price from 'a.csv' union all select sum(price){} from 'a.csv'"
+    lists.query(query.format(""))
+    assert "with 4 and 1 digits after the point" in lists.said
+    assert "DECIMAL(38,4)" in lists.said
+    assert (prices(lists.query(query.format("::decimal(38, 4)"))), lists.said) == (["0.1575", "10.5000"], "")
+
+
+def test_an_insert_that_rounds_to_the_type_of_the_first_file_is_named(lists):
+    lists.query("create table t as from 'a.csv'; insert into t from 'b.csv'; from t")
+    assert "with 2 and 1 digits after the point" in lists.said
+
+
+@pytest.mark.parametrize("rounded", ["price::decimal(38, 1)", "cast(price as numeric(5,1))", "round(price, 1)"])
+def test_a_rounding_that_the_user_asks_for_gives_no_warning(lists, rounded):
+    assert (prices(lists.query(f"select {rounded} as price from 'b.csv'")), lists.said) == (["10.3", "0.0"], "")
+
+
+def test_long_integers_beside_doubles_that_no_decimal_holds_are_named(load):
+    Path("a.jsonl").write_text('{"id": 9007199254740993, "size": 1e300, "n": 1}')
+    load.query("select unnest([n, size]) as v from 'a.jsonl'")
+    assert load.said == ""
+    load.query("select unnest([id, size]) as v from 'a.jsonl'")
+    assert "more than 15 digits with doubles" in load.said
+
+
+@pytest.fixture
+def source():
+    found = MemorySource()
+    found.produce("short", {"price": "1.5"}, key=b"a", headers=TYPED)
+    found.produce("long", {"price": str(THIRD)}, key=b"a", headers=TYPED)
+    return found
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select price from short union all select price from long",
+        "select price from latest(short) union all select price from latest(long)",
+        "select sum(price) from short union all select sum(price) from long",
+        "create view v as select price from short; from v union all select price from long",
+    ],
+)
+def test_a_query_across_topics_keeps_all_digits(source, query):
+    assert (source.rows(query), source.warnings) == ([(Decimal("1.5"),), (THIRD,)], [])
+
+
+def test_a_topic_keeps_its_columns_in_a_query_that_rounds_nothing(source):
+    source.rows("select price from short union all select price from long")
+    assert source.rows("select typeof(short.price), typeof(long.price) from short, long") == [("DECIMAL(38,9)", "DECIMAL(38,28)")]
+
+
+def test_a_value_after_the_sample_that_lacks_room_is_reported(source):
+    values = [{"price": "1.5"}] * 3000
+    for part in (values, [{"price": "1" + "0" * 15}], values):
+        source.produce("short", *part, headers=TYPED)
+    rows = source.rows("select price from short union all select price from long", sample=10)
+    assert (rows.count((None,)), rows[-1]) == (1, (THIRD,))
+    assert "1 record of short does not fit" in source.warnings[0]
+
+
+def test_a_frame_keeps_its_digits_beside_a_topic(source):
+    frame = pa.table({"price": [Decimal("0.123456789012")]})
+    rows = api.run(source, "select price from short where price > ? union all from frame", [0], Window(), {"frame": frame}).fetchall()
+    assert rows == [(Decimal("1.5"),), (Decimal("0.123456789012"),)]
+
+
+def test_the_union_of_two_results_keeps_all_digits(source):
+    short, long = (api.run(source, f"select price from {topic}", None, Window()) for topic in ("short", "long"))
+    assert short.union(long).fetchall() == [(Decimal("1.5"),), (THIRD,)]
