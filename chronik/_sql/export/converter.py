@@ -81,6 +81,10 @@ class Converter:
             self._split_values([])
         self._learn(lambda: chain(sample, raw.stored_records(self._stored, with_values=False)), self._stored, is_rebuild=True)
 
+    def rows_of(self, records: Records) -> pa.RecordBatch:
+        """For records that were converted before, and so change no column."""
+        return rows_of(self._writers, records, self.schema).batch
+
     def refitted(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """Rows that were made with earlier columns. Raises LossError."""
         return refitted(self._writers, batch, self.schema)

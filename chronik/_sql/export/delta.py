@@ -124,14 +124,15 @@ class Lake:
         rounds = (one for one in commits if "chronik.position" in one and one.get("operationParameters", {}).get("mode") != "Overwrite")
         return max((int(one["timestamp"]) for one in rounds), default=0)
 
-    def scan(self, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
-        """Those of these columns that the table has, in this order."""
+    def scan(self, names: Sequence[str], offsets: pa.Array | None = None) -> Iterator[pa.RecordBatch]:
+        """Those of these columns that the table has, in this order. With sorted `offsets`, most rows that have others are left out."""
         fields = {field.name: field for field in (*self.schema, *self.computed)}
         schema = pa.schema(fields[name] for name in names if name in fields)
         if self._table is None or not schema:
             return
+        condition = None if offsets is None else _covering("_offset", offsets)
         with self._storing("read"):
-            for batch in pa.RecordBatchReader.from_stream(self._table.scan(schema.names)):
+            for batch in pa.RecordBatchReader.from_stream(self._table.scan(schema.names, condition)):
                 yield pa.RecordBatch.from_arrays([fitted(batch[field.name], field.type) for field in schema], schema=schema)
 
     # -- commits --------------------------------------------------------------------------------------------------------
@@ -154,7 +155,7 @@ class Lake:
         `offsets`: of the rows that are removed or replaced. deltalake reads only the files that may have one of them.
         """
         assert self._table is not None
-        ranges = " or ".join(f"t._offset between {first} and {last}" for first, last in files.covering_ranges(offsets))
+        ranges = _covering("t._offset", offsets)
         with self._storing("write"), self._committing(self._table, position) as properties:
             rows = self._with_days(schema, batches)
             columns = {_quoted(name): f"s.{_quoted(name)}" for name in rows.schema.names}
@@ -307,6 +308,10 @@ def _clean_up_log(table: DeltaTable) -> None:
     is_allowed = table.metadata().configuration.get("delta.enableExpiredLogCleanup", "true").lower() == "true"
     if is_allowed:
         table.cleanup_metadata()
+
+
+def _covering(column: str, offsets: pa.Array) -> str:
+    return " or ".join(f"{column} between {first} and {last}" for first, last in files.covering_ranges(offsets))
 
 
 def _quoted(name: str) -> str:

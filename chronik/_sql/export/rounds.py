@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 
 from chronik._sql import reading
 from chronik._sql.errors import GapError, SqlError
 from chronik._sql.export.delta import Lake, OvertakenError, StorageError
 from chronik._sql.export.files import MERGED_FILES_MIN
-from chronik._sql.export.writing import Tally, Writing, check_as_asked
+from chronik._sql.export.writing import ReadSince, Tally, Writing, check_as_asked
 from chronik._sql.hints import Hints
 from chronik._sql.link import Link
 from chronik._sql.position import Position
-from chronik._sql.records import BatchError
+from chronik._sql.records import BatchError, Records
 from chronik._sql.sampling import sample
 from chronik._sql.source import Topic
 from chronik._sql.topic_reader import last_offsets
@@ -160,11 +161,16 @@ class Export:
             has_holes = writing.rows < sum(map(len, spans.values()))
             if has_holes and self._lake.is_upsert and self._lake.position is not None:
                 self._on_holes(self._lake.exported_ms())
-            self._commit(writing, end)
+            self._commit(writing, end, partial(self._read_before, topic, spans) if len(topic.ranges) > 1 else None)
         self._has_just_committed = True
 
-    def _commit(self, writing: Writing, position: Position) -> None:
-        self.tally.add(writing.commit(position))
+    def _read_before(self, topic: Topic, spans: reading.Spans, time_ms: int) -> Iterator[Records]:
+        starts = Position.before(topic, spans)
+        earlier = {one.partition: range(one.log_start_offset, starts.offset(one.partition)) for one in topic.ranges}
+        return reading.read(self._link, topic, reading.from_time(self._link, topic, earlier, time_ms))
+
+    def _commit(self, writing: Writing, position: Position, read_since: ReadSince | None = None) -> None:
+        self.tally.add(writing.commit(position, read_since))
         self._on_commit()
         self._commits_until_merge -= 1
         if not self._commits_until_merge:

@@ -8,6 +8,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from chronik._sql.columns import Columns
+from chronik._sql.debezium import filled, left_out, values_at
 from chronik._sql.export import layout, raw
 from chronik._sql.export.recasting import recast_rows
 from chronik._sql.fixing import fitted
@@ -45,7 +46,11 @@ def refitted(writers: Writers, batch: pa.RecordBatch, schema: pa.Schema) -> pa.R
     again = rows_of(writers, raw.records_of(batch.take(indexes)), schema).batch
     new_rows = pc.index_in(pa.arange(0, len(batch)), value_set=indexes.cast(pa.int64()))
     arrays = [_updated(name, kept[name], again[name].take(new_rows), new_rows.is_valid()) for name in schema.names]
-    return pa.RecordBatch.from_arrays(arrays, schema=schema)
+    rows = pa.RecordBatch.from_arrays(arrays, schema=schema)
+    for path, mask in left_out(rows).items():  # the record lacks a value that an upsert has kept
+        old = values_at(kept, path)
+        rows = filled(rows, path, pc.and_(mask, old.is_valid()), old)
+    return rows
 
 
 def _updated(name: str, old: pa.Array, new: pa.Array, was_read: pa.Array) -> pa.Array:

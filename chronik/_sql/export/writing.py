@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
+from itertools import chain, starmap
 from typing import Self
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from chronik._sql.columns import content_of
+from chronik._sql.debezium import PLACEHOLDER, count_truncates
 from chronik._sql.errors import SqlError
 from chronik._sql.export import layout, upserts
 from chronik._sql.export.converter import Converter, Rules
 from chronik._sql.export.delta import Lake, OvertakenError
+from chronik._sql.export.kept_values import KeptValues
 from chronik._sql.export.recasting import LossError
 from chronik._sql.export.rows import Rows
 from chronik._sql.export.spool import Spool
@@ -22,6 +27,9 @@ from chronik._sql.hints import Hints
 from chronik._sql.link import Link
 from chronik._sql.position import Position
 from chronik._sql.records import Records
+
+ReadSince = Callable[[int], Iterable[Records]]
+"""Takes a time in ms. Returns the records that earlier rounds have read, from the first of that time in each partition."""
 
 
 @dataclass(slots=True)
@@ -98,18 +106,18 @@ class Writing:
         if self._lake.is_upsert:
             _check_keys(rows)
             tally.keyless = rows.batch["_key"].null_count
-            tally.truncates = upserts.count_truncates(rows.batch)
+            tally.truncates = count_truncates(rows.batch)
         self._spool.add(rows.batch)
         self._tally.add(tally)
 
-    def commit(self, position: Position) -> Tally:
-        """`position`: the one after the rows."""
+    def commit(self, position: Position, read_since: ReadSince | None = None) -> Tally:
+        """`position`: the one after the rows. `read_since`: for an upsert, unless no key can be in another partition."""
         schema = self._converter.schema
         self._refit_waiting_rows()
         if not layout.only_adds(self._lake.schema, schema):
             self._rewrite()
         if self._lake.is_upsert:
-            self._upsert(schema, position)
+            self._upsert(schema, position, read_since)
         else:
             self._lake.append(schema, self._spool, position)
         return self._tally
@@ -158,18 +166,34 @@ class Writing:
         if misfits:
             self._warn(f"rows of the table that still do not fit, and have _error and _raw: {misfits:,}")
 
-    def _upsert(self, schema: pa.Schema, position: Position) -> None:
+    def _upsert(self, schema: pa.Schema, position: Position, read_since: ReadSince | None) -> None:
         is_empty = self._lake.position is None
         if not is_empty and not layout.only_adds(schema, self._lake.schema):
             version = self._lake.version or 0
             self._lake.append(schema, [], self._lake.position)
             self._check_is_at(version + 1)
-        changes = upserts.find_changes(schema, self._spool, [] if is_empty else self._lake.scan(upserts.IDENTITY))
-        rows = upserts.changed_rows(schema, self._spool, changes)
+        read_earlier = None if is_empty or read_since is None else partial(self._earlier_rows, read_since)
+        changes = upserts.find_changes(schema, self._spool, [] if is_empty else self._lake.scan(upserts.IDENTITY), read_earlier)
+        kept = KeptValues(changes.sources, self._spool, self._lake.scan)
+        written = starmap(kept.fill, upserts.rows_with_numbers(self._spool, changes.numbers))
+        rows = chain(written, upserts.tombstones(schema, changes.removed))
         if len(changes.offsets):
             self._lake.upsert(schema, rows, changes.offsets, position)
         else:
             self._lake.append(schema, rows, position)
+        for name, count in kept.lacking.items():
+            self._warn(
+                f"Debezium has left out {name}, and no earlier row of the same key has it. Rows that keep its placeholder {PLACEHOLDER}: {count:,}. "
+                "To get these values, let Debezium take a snapshot. With REPLICA IDENTITY FULL, it leaves none out"
+            )
+
+    def _earlier_rows(self, read_since: ReadSince, keys: pa.Array, time_ms: int) -> Iterator[pa.RecordBatch]:
+        """Keys without a schema are compared before any value is decoded."""
+        is_verbatim = layout.is_verbatim(self._converter.schema.field("_key"))
+        for records in read_since(time_ms):
+            wanted = records.filter(pc.is_in(pa.array(records.keys, pa.binary()), keys.cast(pa.binary()))) if is_verbatim else records
+            if len(wanted):
+                yield self._converter.rows_of(wanted)
 
     def _check_is_at(self, version: int) -> None:
         if self._lake.version != version:

@@ -1,7 +1,7 @@
 """`python -m tests.conformance.applications [NAME ...]`: each recipe of docs/guides/works-with.md on three nodes, of which one is killed.
 
-Only addresses are replaced. The two checks of `many_ids.py` follow. Downloads go to `~/.cache/chronik-applications`. The exit status is 0
-if none has failed.
+Only addresses are replaced. The checks of `upsert.py` and `many_ids.py` follow. Downloads go to `~/.cache/chronik-applications`.
+The exit status is 0 if none has failed.
 """
 
 import argparse
@@ -16,7 +16,7 @@ import psycopg
 
 from benchmarks.ports import free_ports
 from benchmarks.postgres import Postgres, find_programs
-from tests.conformance.applications import guide, many_ids, programs
+from tests.conformance.applications import guide, many_ids, programs, upsert
 from tests.conformance.applications.traffic import Flow, Tally, table_writer, topic_writer
 from tests.processes import ProcessCluster
 
@@ -60,6 +60,7 @@ def checks():
     """By name: the function, which takes a folder, and the programs that this machine lacks for it."""
     recipes = guide.recipes()
     found = {name: (partial(run, recipe), programs.missing_programs(recipe)) for name, recipe in recipes.items()}
+    found["debezium-upsert"] = partial(upsert.with_debezium, recipes["debezium"]), programs.missing_programs(recipes["debezium"])
     found["flink-ids"] = partial(many_ids.with_flink, recipes["flink"]), programs.missing_programs(recipes["flink"])
     found["many-ids"] = many_ids.with_light_sink, []
     return found

@@ -84,9 +84,12 @@ class Tally:
             self._consumer.assign([TopicPartition(self._topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)])
         for message in self._consumer.consume(10_000, 0.1):
             if message.error() is None:
-                found = self._pattern.search(message.value().decode())
-                self.counts[int(found[1]) if found else message.value()] += 1
+                self.count(message.value())
         return all(number in self.counts for number in range(words))
+
+    def count(self, value):
+        found = self._pattern.search(value.decode())
+        self.counts[int(found[1]) if found else value] += 1
 
     def verdict(self, written, exactly_once):
         """Raises AssertionError for a record that is missing, foreign or, with `exactly_once`, repeated."""

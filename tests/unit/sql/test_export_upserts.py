@@ -85,6 +85,129 @@ def test_a_delete_of_debezium_removes_the_row_without_a_tombstone(keyed, form):
     assert keyed.rows("_offset", "_error") == [(2, None), (4, None)]
 
 
+def test_a_late_record_in_a_former_partition_does_not_bring_a_deleted_key_back(keyed):
+    put(keyed, "other", {"n": 0})
+    put(keyed, "a", None, partition=1, timestamp=2000)
+    keyed.export()
+    put(keyed, "a", {"n": 1}, partition=0, timestamp=1000)
+    keyed.export()
+    assert keyed.rows("_key") == ["other"]
+
+
+def test_a_round_of_punctual_records_reads_no_earlier_ones(keyed):
+    for step in range(4):
+        keyed.source.fetched = 0
+        put(keyed, "a", {"n": step}, partition=step % 2, timestamp=1000 + step)
+        put(keyed, f"new {step}", {"n": step}, timestamp=1000 + step)
+        keyed.export()
+    assert keyed.source.fetched == 2
+
+
+PLACEHOLDER = "__debezium_unavailable_value"
+LEFT_OUT = {
+    "text": ("long", PLACEHOLDER),
+    "bytea": ("AAEC", "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ=="),
+    "texts": (["a", "b"], [PLACEHOLDER]),
+    "integers": ([1] * 28, list(PLACEHOLDER.encode())),
+    "hstore": ({"a": "b"}, {PLACEHOLDER: PLACEHOLDER}),
+}
+
+
+@pytest.mark.parametrize("form", ["envelope", "with schema", "flattened"])
+def test_values_that_debezium_leaves_out_are_kept(keyed, form):
+    def send(key, views, is_left_out):
+        row = {"views": views} | {name: pair[is_left_out] for name, pair in LEFT_OUT.items()}
+        event = {"after": row, "op": "u"}
+        put(keyed, key, {"envelope": event, "with schema": {"schema": {"type": "struct", "fields": []}, "payload": event}, "flattened": row}[form])
+
+    send("stored", 0, False)
+    keyed.export()
+    for key, views, is_left_out in (("stored", 1, True), ("new", 0, False), ("new", 1, True), ("new", 2, True), ("stored", 2, True)):
+        send(key, views, is_left_out)
+    keyed.export()
+    rows = [row.get("payload", row) for row in read_rows(LocalStore(keyed.path))]
+    found = [plain({name: row.get("after", row)[name] for name in ("views", *LEFT_OUT)}) for row in rows]
+    assert found == 2 * [{"views": 2} | {name: value for name, (value, _) in LEFT_OUT.items()}]
+    assert keyed.warnings == []
+
+
+def test_bytes_and_maps_that_debezium_leaves_out_of_avro_are_kept(keyed):
+    fields = {"data": "bytes", "tags": {"type": "map", "values": "string"}}
+    for value in ({"data": "abc", "tags": {"a": "b"}}, {"data": PLACEHOLDER, "tags": {PLACEHOLDER: PLACEHOLDER}}):
+        put(keyed, "a", keyed.avro(fields, value))
+        keyed.export()
+    assert [(row["_offset"], row["data"], row["tags"]) for row in read_rows(LocalStore(keyed.path))] == [(1, b"abc", [("a", "b")])]
+
+
+def test_a_left_out_value_that_no_row_has_is_named_by_the_export_and_by_latest(keyed):
+    put(keyed, "a", {"op": "c", "after": {"body": "of a deleted row"}})
+    keyed.export()
+    put(keyed, "a", {"op": "d", "after": None})
+    for key in "ab":
+        put(keyed, key, {"op": "c", "after": {"body": PLACEHOLDER}})
+    keyed.export()
+    assert keyed.rows("after") == 2 * [{"body": PLACEHOLDER}]
+    assert "left out after.body" in keyed.warnings[0]
+    assert f"{PLACEHOLDER}: 2" in keyed.warnings[0]
+    keyed.source.rows("select after.body from latest(t)")
+    assert "left after.body out" in keyed.source.warnings[0]
+
+
+def test_a_kept_value_outlasts_the_rebuild_of_a_row_that_did_not_fit(keyed):
+    for value in ({"n": 1, "body": "long"}, {"n": "many", "body": PLACEHOLDER}):
+        put(keyed, "a", value)
+        keyed.export()
+    keyed.rebuild()
+    assert keyed.rows("body", "_error") == [("long", None)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(examples(6)))
+def test_upserts_agree_with_latest_when_records_are_late_in_any_partition(keyed, seed):
+    chance = random.Random(seed)
+    keyed.source.create("t", 3)
+    key_id = keyed.source.register("t-key", "AVRO", {"type": "record", "name": "Key", "fields": [{"name": "id", "type": "int"}]})
+    keys = [keyed.source.codec.encode({"id": number}, key_id) if seed % 2 else str(number).encode() for number in range(12)]
+    last = {}
+    export = keyed.exporter()
+    for step in range(8):
+        for _ in range(15):
+            key = chance.choice(keys)
+            partition = chance.randrange(3)
+            time_ms = 100 + 5 * step - chance.choice((0, 0, 1, 7, 30))
+            is_live = chance.random() < 0.65
+            last[key, partition] = time_ms, partition, keyed.source.partitions["t"][partition].end, is_live
+            put(keyed, key, {"n": step} if is_live else None, partition=partition, timestamp=time_ms)
+        export = keyed.exporter() if chance.random() < 0.5 else export
+        export.catch_up()
+        newest = [max(one for (own, _), one in last.items() if own == key) for key in {key for key, _ in last}]
+        wanted = sorted((partition, offset) for _, partition, offset, is_live in newest if is_live)
+        assert keyed.rows("_partition", "_offset") == wanted
+        assert keyed.source.rows("select _partition, _offset from latest(t) order by all") == wanted
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(examples(4)))
+def test_upserts_equal_a_table_whose_updates_leave_values_out(keyed, monkeypatch, seed):
+    """Halfway, the keys move to another partition."""
+    chance = random.Random(seed)
+    monkeypatch.setattr(spool, "MEMORY_BYTES", chance.choice((1, 1 << 20)))
+    table = {}
+    for step in range(120):
+        key = str(chance.randrange(8))
+        changed = {name: chance.choice((f"{name} {step}", None)) for name in "ab" if key not in table or chance.random() < 0.2}
+        table[key] = table.get(key, {}) | changed | {"step": step}
+        event = {"op": "u", "after": {"a": PLACEHOLDER, "b": PLACEHOLDER, "step": step} | changed}
+        if step and chance.random() < 0.1:
+            del table[key]
+            event = {"op": "d", "after": None}
+        put(keyed, key, event, partition=(int(key) + step // 65) % 2, timestamp=step)
+        if step % 20 == 19:
+            keyed.export()
+            assert plain(dict(keyed.rows("_key", "after"))) == plain(table)
+    assert keyed.warnings == []
+
+
 def test_a_truncate_of_debezium_is_counted(keyed):
     put(keyed, "a", {"op": "c", "after": {"id": 1}})
     put(keyed, None, {"op": "t", "after": None})
