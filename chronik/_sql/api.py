@@ -99,7 +99,7 @@ def run(
             relation = engine.sql(query, params)
             copy = partial(engine.maybe_copy, split_statements(query)[-1], params)
             # None as in DuckDB, whose users should not have to test for it
-            return None if relation is None else as_result(engine.connection, relation, engine.hints(), copy)  # type: ignore[return-value]
+            return None if relation is None else as_result(engine.connection, relation, engine.hints(), engine.objects(), copy)  # type: ignore[return-value]
     except SqlError as error:
         raise _for_python(error) from None
 

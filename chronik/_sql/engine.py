@@ -25,6 +25,7 @@ from chronik._sql.numbers.stored import StoredRows
 from chronik._sql.pitfalls import Pitfalls
 from chronik._sql.relation import adopt
 from chronik._sql.report import Misfits, Report
+from chronik._sql.shapes import Objects
 from chronik._sql.source import Source
 from chronik._sql.table import Dataset, Table, explain_missing
 from chronik._sql.window import Window
@@ -149,6 +150,10 @@ class Engine:
     def renamed(self) -> dict[str, str]:
         """By its name in SQL, the name in the data of each field that has another, for the topics of the last query."""
         return {path[-1]: name for table in self._tables.values() for path, name in table.renamed.items()}
+
+    def objects(self) -> list[Objects]:
+        """The JSON objects of the topics of the last query."""
+        return [one for table in self._tables.values() for one in table.objects]
 
     def prepare(self, statement: str) -> str:
         """Register the topics that a statement names, and return it with these names in quotes. Executes nothing."""

@@ -19,7 +19,7 @@ from chronik._sql.json_schema import JsonSchema
 from chronik._sql.meanings import Meaning
 from chronik._sql.protobuf import ProtobufMessage, ProtobufSchema
 from chronik._sql.records import Records
-from chronik._sql.shapes import Shape
+from chronik._sql.shapes import Objects, Shape
 from chronik._sql.types import NULL, settled, unify
 from chronik._sql.writers import PLAIN_JSON, Writer, Writers
 
@@ -74,6 +74,10 @@ class Inference:
     @property
     def is_mostly_decoded(self) -> bool:
         return 2 * self._decoded > self._count
+
+    def objects(self) -> list[Objects]:
+        """Those of the values that are JSON."""
+        return list(self._shape.objects())
 
     def add(self, records: Records) -> None:
         if self._part == "value":

@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 
 from duckdb import ConversionException, DuckDBPyConnection, DuckDBPyRelation, InvalidInputException
 
+from chronik._sql.shapes import Objects
 from chronik._sql.types import DIGITS_MAX
 
 _UNPRINTED = ("_headers", "_tombstone", "_error", "_raw", "_schema_id", "_schema_name")
@@ -28,6 +29,7 @@ class _Origin(NamedTuple):
 
     connection: DuckDBPyConnection
     hints: Sequence[str]
+    objects: Sequence[Objects]
     copy: Copy
 
 
@@ -40,10 +42,12 @@ def adopt(connection: DuckDBPyConnection, other: DuckDBPyRelation) -> DuckDBPyRe
     return connection.from_arrow(other.to_arrow_table()).project(", ".join(typed)).set_alias(other.alias)
 
 
-def as_result(connection: DuckDBPyConnection, relation: DuckDBPyRelation, hints: Sequence[str], copy: Copy = lambda: None) -> DuckDBPyRelation:
+def as_result(
+    connection: DuckDBPyConnection, relation: DuckDBPyRelation, hints: Sequence[str], objects: Sequence[Objects], copy: Copy = lambda: None
+) -> DuckDBPyRelation:
     """Give `relation` a subclass that uses only its public methods. If a version of DuckDB does not allow that, it stays as it is."""
     with suppress(TypeError):
-        _ORIGINS[relation] = _Origin(connection, hints, copy)
+        _ORIGINS[relation] = _Origin(connection, hints, objects, copy)
         relation.__class__ = _result_class()
     return relation
 
@@ -54,6 +58,10 @@ def is_result(relation: DuckDBPyRelation) -> bool:
 
 def maybe_copy(relation: DuckDBPyRelation) -> DuckDBPyRelation | None:
     return _ORIGINS[relation].copy() if is_result(relation) else None
+
+
+def objects_of(relation: DuckDBPyRelation) -> Sequence[Objects]:
+    return _ORIGINS[relation].objects if is_result(relation) else ()
 
 
 @cache
@@ -79,14 +87,14 @@ def _advising(read: Callable[..., Any]) -> Callable[..., Any]:
 def _combining(combine: Callable[..., DuckDBPyRelation]) -> Callable[..., DuckDBPyRelation]:
     @wraps(combine)
     def method(self: DuckDBPyRelation, *arguments: Any, **options: Any) -> DuckDBPyRelation:
-        connection, hints, _ = _ORIGINS[self]
+        connection, hints, objects, _ = _ORIGINS[self]
         try:
             combined = _combined(combine, self, arguments, options)
         except InvalidInputException:  # DuckDB has no public way to ask for the connection of a relation
             if not arguments:
                 raise
             combined = _combined(combine, self, [adopt(connection, arguments[0]), *arguments[1:]], options)
-        return as_result(connection, combined, hints)
+        return as_result(connection, combined, hints, objects)
 
     return method
 

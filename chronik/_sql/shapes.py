@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from functools import reduce
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 
@@ -23,6 +24,18 @@ NESTED_FIELDS_MAX = 1000
 _INT64 = range(-(1 << 63), 1 << 63)
 
 
+class Objects(NamedTuple):
+    """The names of the JSON objects at one place."""
+
+    names: frozenset[str]
+    absent: frozenset[str]
+    """Those that some of the objects lack."""
+    nulled: frozenset[str]
+    """Those that some have as null."""
+    are_rows: bool
+    """They are whole values, and inside no other."""
+
+
 class Shape:
     """What is known about the values at one place. Its size does not grow with their number."""
 
@@ -33,6 +46,10 @@ class Shape:
         self._is_open = depth > DEPTH_MAX
         self._fields: dict[str, Shape] = {}
         self._item: Shape | None = None
+        self._objects = 0
+        self._names: Counter[str] = Counter()
+        """By name, the objects that have it."""
+        self._not_null = 0
         self._fits_int64 = True
         self._fits_double = True
         self._whole_digits = 0
@@ -61,7 +78,9 @@ class Shape:
 
     def add(self, values: Sequence[Any]) -> None:
         """`values`: as `json_values.decoder` returns them."""
-        kinds = set(map(type, values)) - {type(None)}
+        kinds = set(map(type, values))
+        self._not_null += len(values) - (values.count(None) if type(None) in kinds else 0)
+        kinds.discard(type(None))
         self.kinds |= kinds
         if self._is_open:
             return
@@ -81,10 +100,12 @@ class Shape:
             self._times.update(one.type for one in values if type(one) is Moment)
 
     def _add_objects(self, objects: list[dict[str, Any]]) -> None:
-        for name in dict.fromkeys(chain.from_iterable(objects)):
+        self._objects += len(objects)
+        for name, count in Counter(chain.from_iterable(objects)).items():
             field = self.field(name)
             if self._is_open:
                 return
+            self._names[name] += count
             field.add([one.get(name) for one in objects])
 
     def _add_integers(self, numbers: list[int]) -> None:
@@ -144,6 +165,17 @@ class Shape:
             return self._item.meanings()
         fields = {name: field.meanings() for name, field in self._fields.items()}
         return self.meaning or {name: one for name, one in fields.items() if one}
+
+    def objects(self) -> Iterator[Objects]:
+        """Those here and inside that become structs."""
+        if self._is_open:
+            return
+        if self._fields and self.kinds == {dict}:
+            absent = frozenset(name for name in self._fields if self._names[name] < self._objects)
+            nulled = frozenset(name for name, field in self._fields.items() if field._not_null < self._names[name])
+            yield Objects(frozenset(self._fields), absent, nulled, are_rows=not self._depth)
+        for inner in (*self._fields.values(), *filter(None, [self._item])):
+            yield from inner.objects()
 
     def _size(self) -> int:
         inner = [*self._fields.values(), *filter(None, [self._item])]

@@ -77,6 +77,7 @@ class Table:
         self.typed_texts = [path for path in values.meaning.typed_paths() if ".".join(path) not in hints]
         """The fields that are texts in the records, and have their declared types here."""
         self.is_json = values.is_json
+        self.objects = values.objects()
         self.is_undecided = not values.has_values and not value.is_decoded
         """No record has said yet which columns the topic has."""
         if fixed is not None:

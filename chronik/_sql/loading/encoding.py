@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from difflib import get_close_matches
+from functools import cache, partial
 from typing import Any
 
 import pyarrow as pa
@@ -16,9 +17,11 @@ from chronik._formats.framing import ID_BYTES
 from chronik._sql.columns import HEADERS, content_of
 from chronik._sql.errors import SqlError
 from chronik._sql.fixing import is_bytes, is_text
-from chronik._sql.loading.json_text import decoded, json_texts, plain_texts
+from chronik._sql.loading.absent_fields import omitted_names
+from chronik._sql.loading.json_text import Omitted, decoded, json_texts, no_names, plain_texts
 from chronik._sql.loading.packing import BYTES, PARTS, encode_headers
 from chronik._sql.loading.subjects import Subject
+from chronik._sql.shapes import Objects
 from chronik._sql.types import JSON, TIMESTAMP_MS
 
 
@@ -26,16 +29,23 @@ class Encoder:
     """Turns the rows of one load into keys, values, headers and timestamps.
 
     `key`: the columns of the key; none for `_key`, if there is one. `is_copy`: `_value` is the value, whatever other columns there are.
-    Everything raises SqlError.
+    `objects`: the JSON objects from which the rows come. Everything raises SqlError.
     """
 
     def __init__(
-        self, schema: pa.Schema, key: Sequence[str], key_subject: Subject | None, value_subject: Subject | None, is_copy: bool = False
+        self,
+        schema: pa.Schema,
+        key: Sequence[str],
+        key_subject: Subject | None,
+        value_subject: Subject | None,
+        is_copy: bool = False,
+        objects: Sequence[Objects] = (),
     ) -> None:
         names = schema.names
         self._key = list(key) or [name for name in names if name == "_key"]
         self._fields = ["_value"] if is_copy else [field.name for field in content_of(schema)]
         self._changes_schema = is_copy and (value_subject is not None or "_schema_id" in names)
+        self._omitted = cache(partial(omitted_names, objects))
         self._key_subject = key_subject
         self._value_subject = value_subject
         for name in self._key:
@@ -75,16 +85,18 @@ class Encoder:
         nothing = pa.nulls(len(rows), BYTES)
         keys = _encoded(rows, self._key, len(self._key) == 1, None, self._key_subject) if self._key else nothing
         are_present = pc.invert(_cast(rows, "_tombstone", pa.bool_()).fill_null(False)) if "_tombstone" in names else None
-        values = _encoded(rows, self._fields, self._fields == ["_value"], are_present, self._value_subject)
+        values = _encoded(rows, self._fields, self._fields == ["_value"], are_present, self._value_subject, self._omitted)
         headers = _headers(rows) if "_headers" in names else nothing
         times_ms = _times_ms(rows) if "_timestamp" in names else pa.nulls(len(rows), pa.int64())
         return pa.RecordBatch.from_arrays([keys, values, headers, times_ms], schema=PARTS)
 
 
-def _encoded(rows: pa.RecordBatch, names: list[str], is_whole: bool, are_present: pa.Array | None, subject: Subject | None) -> pa.Array:
+def _encoded(
+    rows: pa.RecordBatch, names: list[str], is_whole: bool, are_present: pa.Array | None, subject: Subject | None, omitted: Omitted = no_names
+) -> pa.Array:
     """`is_whole`: the one column is the key or value, and not a field of it."""
     if are_present is not None and are_present.false_count:
-        present = _encoded(rows.filter(are_present), names, is_whole, None, subject)
+        present = _encoded(rows.filter(are_present), names, is_whole, None, subject, omitted)
         places = pc.subtract(pc.cumulative_sum(are_present.cast(pa.int64())), 1)
         return present.take(pc.if_else(are_present, places, None))
     if not len(rows):
@@ -92,10 +104,10 @@ def _encoded(rows: pa.RecordBatch, names: list[str], is_whole: bool, are_present
     array = decoded(rows[names[0]]) if is_whole else rows.select(names).to_struct_array()
     try:
         if subject is not None:
-            return subject.encode(array)
+            return subject.encode(array, omitted)
         if is_bytes(array.type):
             return array.cast(BYTES)
-        return (plain_texts(array) if is_whole else json_texts(array)).cast(BYTES)
+        return (plain_texts if is_whole else json_texts)(array, omitted).cast(BYTES)
     except UnwritableError as error:
         raise (error.inside(names[0]) if is_whole else error) from None
 

@@ -11,10 +11,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from tempfile import TemporaryDirectory
-from typing import Self
+from typing import NamedTuple, Self
 
 import pyarrow as pa
 
+from chronik._sql.columns import VALUE_BYTES, content_of
 from chronik._sql.errors import SqlError
 from chronik._sql.loading.csv_files import csv_rows
 from chronik._sql.loading.csv_options import CsvOptions
@@ -23,6 +24,7 @@ from chronik._sql.loading.json_files import json_rows
 from chronik._sql.loading.parquet_files import parquet_rows
 from chronik._sql.loading.paths import Format, folder_values, format_of, paths_of
 from chronik._sql.loading.reading import Reading, Rows
+from chronik._sql.shapes import Objects
 
 _INTEGER_DIGITS_MAX = 18
 
@@ -45,6 +47,15 @@ class Selection:
     has_times: bool = False
 
 
+class Contents(NamedTuple):
+    """The rows of some files."""
+
+    schema: pa.Schema
+    batches: Iterator[pa.RecordBatch]
+    is_copy: bool
+    """A further column `_value` has the JSON object of each row, as its file has it."""
+
+
 class Files:
     """Reads files for one load. A context manager. Everything raises SqlError.
 
@@ -57,6 +68,8 @@ class Files:
     ) -> None:
         CsvOptions.of(csv)
         self.columns: set[str] = set()
+        self.objects: list[Objects] = []
+        """Those of the JSON files so far."""
         self._csv = csv
         self._has_unused_options = bool(csv)
         self._note = note
@@ -77,7 +90,8 @@ class Files:
             self._noted.add(text)
             self._note(text)
 
-    def read(self, selection: Selection) -> tuple[pa.Schema, Iterator[pa.RecordBatch]]:
+    def read(self, selection: Selection, may_copy: bool = False) -> Contents:
+        """`may_copy`: the load passes whole rows to a topic that takes JSON."""
         with _reading(selection):
             paths = [path for pattern in selection.patterns for path in paths_of(pattern, self.note)]
             found = selection.format or format_of(paths)
@@ -87,15 +101,20 @@ class Files:
             raise SqlError("query", f"the values of {paths[0]} are whole, so they cannot get the column {next(iter(added))}")
         schema = pa.schema([*rows.schema, *(pa.field(name, values.type) for name, values in added.items())])
         self.columns.update(() if rows.is_whole else schema.names)
+        self.objects += rows.objects
+        has_only_fields = not added and len(content_of(schema)) == len(schema) and VALUE_BYTES.name not in schema.names
+        is_copy = may_copy and found == "JSON" and has_only_fields
+        schema = schema.append(VALUE_BYTES) if is_copy else schema
         places = {path: index for index, path in enumerate(paths)}
 
         def batches() -> Iterator[pa.RecordBatch]:
             with _reading(selection):
-                for path, batch in rows.parts:
+                for path, batch, texts in rows.parts:
                     constants = [pa.repeat(values[places[path]], len(batch)) for values in added.values()]
-                    yield pa.record_batch([*batch.columns, *constants], schema=schema)
+                    copies = [texts.cast(VALUE_BYTES.type)] if is_copy and texts is not None else []
+                    yield pa.record_batch([*batch.columns, *constants, *copies], schema=schema)
 
-        return schema, batches()
+        return Contents(schema, batches(), is_copy)
 
     def _rows(self, paths: list[str], found: Format, selection: Selection) -> Rows:
         if found == "CSV":

@@ -15,7 +15,9 @@ from chronik._sql.fixing import fitted
 from chronik._sql.loading.file_names import file_names, unchecked
 from chronik._sql.loading.files import Files, Selection
 from chronik._sql.loading.surprises import seemingly_renamed
-from chronik._sql.relation import is_result, maybe_copy
+from chronik._sql.loading.unknown_types import about_unknown_type, unknown_types
+from chronik._sql.relation import is_result, maybe_copy, objects_of
+from chronik._sql.shapes import Objects
 from chronik._sql.topic_reader import TopicReader
 from chronik._sql.types import JSON
 
@@ -28,7 +30,7 @@ class Input(NamedTuple):
     """The rows of a load.
 
     `foreign`: the columns that come from a file or frame, and not from a topic. `renamed`: by its name in SQL, the name of a field in the data.
-    `is_copy`: `_value` has the bytes of a topic's values, and other fields serve only for the key.
+    `is_copy`: `_value` has the bytes of the values of a topic or a JSON file, and other fields serve only for the key.
     """
 
     schema: pa.Schema
@@ -36,14 +38,16 @@ class Input(NamedTuple):
     foreign: Collection[str] = ()
     renamed: Mapping[str, str] = {}
     is_copy: bool = False
+    objects: Sequence[Objects] = ()
+    """The JSON objects from which the rows come."""
 
 
 def input_of(data: Any, files: Files, key: Sequence[str], may_copy: bool) -> Input:
     """`may_copy`: the topic takes JSON. Raises SqlError and TypeError. Reading raises the errors of the library that has the data."""
     paths = data if isinstance(data, list | tuple) else [data]
     if paths and all(isinstance(one, str | os.PathLike) for one in paths):
-        schema, batches = files.read(Selection(list(map(os.fspath, paths))))
-        return Input(schema, batches, files.columns)
+        schema, batches, is_copy = files.read(Selection(list(map(os.fspath, paths))), may_copy)
+        return Input(schema, batches, files.columns, is_copy=is_copy, objects=() if is_copy else files.objects)
     is_relation = isinstance(data, duckdb.DuckDBPyRelation)
     copy = maybe_copy(data) if is_relation and may_copy else None
     if copy is not None:
@@ -55,7 +59,9 @@ def input_of(data: Any, files: Files, key: Sequence[str], may_copy: bool) -> Inp
     reader = of_relation(data) if is_relation else _reader_of(data)
     is_of_topic = is_result(data) if is_relation else isinstance(data, TopicReader)
     foreign = () if is_of_topic else reader.schema.names
-    return Input(reader.schema, reader, foreign, seemingly_renamed(reader.schema))
+    for name, kind in unknown_types(reader.schema).items():
+        files.note(about_unknown_type(name, kind))
+    return Input(reader.schema, reader, foreign, seemingly_renamed(reader.schema), objects=objects_of(data) if is_relation else ())
 
 
 def _unknown(expression: str) -> NoReturn:
@@ -63,7 +69,7 @@ def _unknown(expression: str) -> NoReturn:
 
 
 def of_copy(relation: duckdb.DuckDBPyRelation, key: Sequence[str]) -> Input:
-    """`relation`: from `Engine.maybe_copy`. Columns that are not asked for are not decoded."""
+    """`relation`: whole rows with their `_value`, as from `Engine.maybe_copy`. Columns that are not asked for are not decoded."""
     has_key = set(key) <= set(relation.columns)  # otherwise the error lists them all
     wanted = [name for name in relation.columns if name in (*_COPIED, *key) or not has_key]
     reader = of_relation(relation.project(", ".join('"' + name.replace('"', '""') + '"' for name in wanted)))

@@ -30,7 +30,7 @@ def json_rows(paths: Sequence[str], reading: Reading) -> Rows:
     """Values that are not all objects, or whose names SQL cannot tell apart, are whole in `_value`. Raises SqlError."""
     shape = Shape()
     rows = 0
-    for values in chain.from_iterable(map(_batches, paths)):
+    for _, values in chain.from_iterable(map(_batches, paths)):
         shape.add(values)
         rows += len(values)
         reading.progress(rows)
@@ -44,7 +44,15 @@ def json_rows(paths: Sequence[str], reading: Reading) -> Rows:
         if rows:
             reading.note(f"the values of {paths[0]} are not objects whose fields can be columns, so each is whole in the column _value")
     schema = pa.schema({"_value": JSON} if kind == JSON else kind)
-    return Rows(schema, (Part(path, _converted(values, kind, schema)) for path in paths for values in _batches(path)), is_whole=kind == JSON)
+
+    def parts() -> Iterator[Part]:
+        for path in paths:
+            for texts, values in _batches(path):
+                written = pa.array(texts, pa.string())
+                whole = pa.record_batch([pa.ExtensionArray.from_storage(JSON, written)], schema=schema) if kind == JSON else None
+                yield Part(path, _converted(values, kind, schema) if whole is None else whole, written)
+
+    return Rows(schema, parts(), is_whole=kind == JSON, objects=() if kind == JSON else list(shape.objects()))
 
 
 def _has_fractions(kind: pa.DataType) -> bool:
@@ -65,18 +73,17 @@ def _converted(values: list[Any], kind: pa.DataType, schema: pa.Schema) -> pa.Re
     array, problems = convert(values, JSON, kind)
     for problem in problems.values():
         raise SqlError("failed", f"a value cannot be kept exactly, or the file has changed while it was read: value{problem}")
-    if kind == JSON:  # without its text, a null would be a tombstone
-        return pa.record_batch([pa.ExtensionArray.from_storage(JSON, array.storage.fill_null("null"))], schema=schema)
     return pa.record_batch(array.flatten(), schema=schema)
 
 
-def _batches(path: str) -> Iterator[list[Any]]:
-    values = _values(path)
-    while batch := list(islice(values, BATCH_ROWS)):
-        yield batch
+def _batches(path: str) -> Iterator[tuple[list[str], list[Any]]]:
+    """Yield texts and their values."""
+    pairs = _values(path)
+    while batch := list(islice(pairs, BATCH_ROWS)):
+        yield [text for text, _ in batch], [value for _, value in batch]
 
 
-def _values(path: str) -> Iterator[Any]:
+def _values(path: str) -> Iterator[tuple[str, Any]]:
     with open_text(path, None, "save it as UTF-8") as text:
         lines = ((number, line) for number, line in enumerate(text, 1) if not line.isspace())
         head = list(islice(lines, 2))
@@ -85,19 +92,25 @@ def _values(path: str) -> Iterator[Any]:
         _, first = head[0]
         if _is_json(first) and (len(head) > 1 or not first.lstrip().startswith("[")):
             for number, line in chain(head, lines):
-                yield _decoded(line, path, number)
+                yield line.strip(), _decoded(line, path, number)
             return
     with open_text(path, None, "save it as UTF-8") as text:
         document = text.read()
     if not document.lstrip().startswith("["):
-        yield _decoded(document, path, 1)
+        yield _on_one_line(document, _decoded(document, path, 1))
         return
     try:
         items = _ITEMS.decode(document)
     except json_values.DECODE_ERRORS as error:
         raise _malformed(document, path, 1, error) from None
     for index, item in enumerate(items, 1):
-        yield _decoded(bytes(item).decode(), f"{path}, item {index}", None)
+        written = bytes(item).decode()
+        yield _on_one_line(written, _decoded(written, f"{path}, item {index}", None))
+
+
+def _on_one_line(text: str, value: Any) -> tuple[str, Any]:
+    """An indented text loses the spaces between its tokens."""
+    return msgspec.json.format(text, indent=-1) if "\n" in text else text, value
 
 
 def _is_json(text: str) -> bool:

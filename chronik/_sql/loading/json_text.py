@@ -6,7 +6,7 @@ Times are ISO 8601 texts, and bytes are base64. What JSON cannot hold raises Unw
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from decimal import Decimal
 from typing import Any
 
@@ -29,18 +29,24 @@ _CHECK = msgspec.json.Decoder(msgspec.Raw).decode
 
 Pieces = list[str | pa.Array]
 """Literal texts and arrays of texts, which are joined row by row."""
+Omitted = Callable[[pa.DataType], Collection[str]]
+"""Takes the type of a struct. Returns the fields that are left out where they are null."""
 
 
-def json_texts(array: pa.Array) -> pa.Array:
+def no_names(_: pa.DataType) -> Collection[str]:
+    return ()
+
+
+def json_texts(array: pa.Array, omitted: Omitted = no_names) -> pa.Array:
     """A null is the text `null`."""
-    return _joined(_pieces(array), len(array))
+    return _joined(_pieces(array, omitted), len(array))
 
 
-def plain_texts(array: pa.Array) -> pa.Array:
+def plain_texts(array: pa.Array, omitted: Omitted = no_names) -> pa.Array:
     """Texts and times without quotes, and other values as JSON. Nulls stay."""
     array = decoded(array)
     texts = _bare_texts(array)
-    return pc.if_else(array.is_valid(), json_texts(array), None) if texts is None else texts
+    return pc.if_else(array.is_valid(), json_texts(array, omitted), None) if texts is None else texts
 
 
 def as_json(array: pa.Array, place: str) -> pa.Array:
@@ -73,17 +79,17 @@ def decoded(array: pa.Array) -> pa.Array:
     return array
 
 
-def _pieces(array: pa.Array) -> Pieces:
+def _pieces(array: pa.Array, omitted: Omitted) -> Pieces:
     array = decoded(array)
     if array.null_count == len(array):
         return ["null"]
-    pieces = _of_values(array)
+    pieces = _of_values(array, omitted)
     if not array.null_count:
         return pieces
     return [pc.if_else(array.is_valid(), _joined(pieces, len(array)), pa.scalar("null", TEXT))]
 
 
-def _of_values(array: pa.Array) -> Pieces:
+def _of_values(array: pa.Array, omitted: Omitted) -> Pieces:
     """The pieces of null rows mean nothing."""
     kind = array.type
     texts = _bare_texts(array)
@@ -94,15 +100,15 @@ def _of_values(array: pa.Array) -> Pieces:
     if types.is_floating(kind):
         return [_floats(array)]
     if types.is_struct(kind):
-        return _objects(array)
+        return _objects(array, omitted)
     if types.is_map(kind) or is_list(kind):
-        return _containers(array)
+        return _containers(array, omitted)
     if is_bytes(kind):
         return ['"', _each(array, lambda data: b64encode(data).decode()), '"']
     if isinstance(kind, pa.JsonType):
         return [_checked_json(array.storage)]
     if isinstance(kind, pa.Bool8Type):
-        return _of_values(array.storage.cast(pa.bool_()))
+        return _of_values(array.storage.cast(pa.bool_()), omitted)
     raise UnwritableError(f"the type {kind} has no form in JSON; cast the column to text")
 
 
@@ -149,23 +155,35 @@ def _floats(array: pa.Array) -> pa.Array:
     return _joined([texts, pc.if_else(has_point, pa.scalar("", TEXT), pa.scalar(".0", TEXT))], len(texts))
 
 
-def _objects(array: pa.Array) -> Pieces:
+def _objects(array: pa.Array, omitted: Omitted) -> Pieces:
     names = array.type.names
     if len(set(names)) < len(names):
         raise UnwritableError("two columns have this name; rename one", next(name for name in names if names.count(name) > 1))
-    pieces: Pieces = ["{"]
-    for index, (name, field) in enumerate(zip(names, array.flatten(), strict=True)):
+    optional = omitted(array.type)
+    pieces: Pieces = []
+    for name, field in zip(names, array.flatten(), strict=True):
         try:
-            pieces += [f"{',' if index else ''}{encode(name).decode()}:", *_pieces(field)]
+            member: Pieces = [f",{encode(name).decode()}:", *_pieces(field, omitted)]
         except UnwritableError as error:
             raise error.inside(name) from None
-    return [*pieces, "}"]
+        if name in optional and field.null_count:
+            member = [pc.if_else(field.is_valid(), _joined(member, len(field)), pa.scalar("", TEXT))]
+        pieces += member
+    return ["{", *_without_first_comma(pieces, len(array)), "}"]
 
 
-def _containers(array: pa.Array) -> Pieces:
+def _without_first_comma(members: Pieces, count: int) -> Pieces:
+    if not members:
+        return []
+    if isinstance(members[0], str):
+        return [members[0][1:], *members[1:]]
+    return [pc.utf8_ltrim(_joined(members, count), ",")]
+
+
+def _containers(array: pa.Array, omitted: Omitted) -> Pieces:
     offsets, items = parts_of(array)
     is_map = types.is_map(array.type)
-    pieces = ['"', _escaped(plain_texts(items.field(0))), '":', *_pieces(items.field(1))] if is_map else _pieces(items)
+    pieces = ['"', _escaped(plain_texts(items.field(0))), '":', *_pieces(items.field(1), omitted)] if is_map else _pieces(items, omitted)
     lists = pa.LargeListArray.from_arrays(offsets, _joined(pieces, len(items)))
     return ["{" if is_map else "[", pc.binary_join(lists, pa.scalar(",", TEXT)), "}" if is_map else "]"]
 

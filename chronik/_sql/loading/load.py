@@ -19,6 +19,7 @@ from chronik._sql.decoding import split_by_schema
 from chronik._sql.errors import SqlError, WriteError
 from chronik._sql.kafka_source import KafkaSource
 from chronik._sql.link import Link
+from chronik._sql.loading.absent_fields import added_nulls
 from chronik._sql.loading.encoding import Encoder
 from chronik._sql.loading.inputs import Input
 from chronik._sql.loading.packing import PARTS
@@ -71,12 +72,13 @@ class Load:
         schema = given.schema
         has_key = bool(key) or "_key" in schema.names
         key_subject = find_subject(self._source.registry, f"{self._topic}-key") if has_key else None
-        encoder = Encoder(schema, key, key_subject, self.subject, given.is_copy)
+        encoder = Encoder(schema, key, key_subject, self.subject, given.is_copy, given.objects)
         if self.subject is None and not given.is_copy:
             check_fits_its_schema(schema)
         if self._exists and self.subject is None and (given.is_copy or "_value" not in schema.names):
             self._check_needs_no_schema()
-        for text in (*special_columns(schema, given.foreign, key), *changed_names(schema, given.renamed)):
+        nulls = added_nulls(given.objects, pa.struct(schema)) if self.takes_json else ()
+        for text in (*special_columns(schema, given.foreign, key), *changed_names(schema, given.renamed), *nulls):
             note(text)
         with pa.ipc.new_stream(self._spool, PARTS) as writer:
             for rows in _chunks(given.batches):

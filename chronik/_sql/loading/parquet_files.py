@@ -15,17 +15,23 @@ from chronik._sql.errors import SqlError
 from chronik._sql.fixing import is_bytes, is_text
 from chronik._sql.loading.json_text import as_json, leaf_types
 from chronik._sql.loading.reading import Part, Reading, Rows, names_of
+from chronik._sql.loading.unknown_types import about_unknown_type, unknown_types
 from chronik._sql.types import DIGITS_MAX, JSON, NULL, measured_decimal
 
 BATCH_ROWS = 65_536
 _UNITS = ("s", "ms", "us", "ns")
 _INTERVAL = pa.month_day_nano_interval()
+_ONLY_BYTES = ("BSON", "Geometry", "Geography", "Undefined")
+"""Logical types that Arrow reads as their bytes. The last stands for those that it does not know."""
 _BY_DUCKDB = "convert it in a query with --into, in which main.read_parquet(…) is DuckDB's own reader"
 
 
 def parquet_rows(paths: Sequence[str], reading: Reading) -> Rows:
     """Raises SqlError, also while the parts are read."""
     files = [_ParquetFile(path) for path in paths]
+    for file in files:
+        for name, kind in file.unknown_types.items():
+            reading.note(about_unknown_type(name, kind))
     names = names_of({file.path: list(file.types) for file in files}, reading.note)
     schema = pa.schema({name: _common_type(name, files, reading) for name in names})
 
@@ -55,6 +61,8 @@ class _ParquetFile:
         if has_variants:
             raise SqlError("query", f"{path} has a column of the type VARIANT; {_BY_DUCKDB}")
         columns = {field.name: [next(leaves) for _ in leaf_types(field.type)] for field in schema}
+        logical = {name: _logical_name(one) for name, own in columns.items() for one in own if _logical_name(one) in _ONLY_BYTES}
+        self.unknown_types = logical | unknown_types(schema)
         self._in_nanoseconds = self._find_nanoseconds([name for name, own in columns.items() if any(one.physical_type == "INT96" for one in own)])
         if self._in_nanoseconds:
             with self._open("ns") as file:
@@ -121,6 +129,10 @@ class _ParquetFile:
             if self._in_nanoseconds:
                 arrays |= {name: array for name, array in zip(self.types, next(fine).columns, strict=True) if name in self._in_nanoseconds}
             yield {name: _as_declared(array, self.types[name]) for name, array in arrays.items()}
+
+
+def _logical_name(column: pq.ColumnSchema) -> str:
+    return str(column.logical_type).partition("(")[0]
 
 
 def _leaves(array: pa.Array) -> Iterator[pa.Array]:

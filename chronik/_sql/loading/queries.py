@@ -31,13 +31,15 @@ class Query:
         self._numbers = count(1)
         self._renamed: dict[str, str] = {}
         """By its name in SQL, the name of each column of a file that has another there."""
+        self._is_copy = False
+        """The last statement selects whole objects of JSON files, whose texts are in the column `_value`."""
 
     def rows(self, text: str, key: Sequence[str], may_copy: bool) -> Input:
         """Those of the last statement. `may_copy`: the topic takes JSON, so such values need not be encoded again."""
         *earlier, last = split_statements(text) or [""]
         for statement in earlier:
             self._engine.sql(self._with_views(statement)[0])
-        statement, is_whole_file = self._with_views(last)
+        statement, is_whole_file = self._with_views(last, may_copy)
         self._files.check_options_were_used()
         copy = self._engine.maybe_copy(statement) if may_copy else None
         if copy is not None:
@@ -46,14 +48,18 @@ class Query:
         kinds = [one.type for one in self._engine.connection.extract_statements(prepared)]
         if kinds[-1:] != [duckdb.StatementType.SELECT]:  # other statements return a count
             raise SqlError("query", "the last statement has no rows for --into; end with a query, such as: from 'orders.csv'")
-        reader = of_relation(self._engine.connection.sql(prepared))
+        relation = self._engine.connection.sql(prepared)
+        if self._is_copy:
+            return of_copy(relation, key)
+        reader = of_relation(relation)
+        objects = [*self._files.objects, *self._engine.objects()]
         if not is_whole_file:
-            return Input(reader.schema, reader, self._files.columns, self._engine.renamed() | self._renamed)
+            return Input(reader.schema, reader, self._files.columns, self._engine.renamed() | self._renamed, objects=objects)
         names = [self._renamed.get(name, name) for name in reader.schema.names]
         schema = pa.schema(zip(names, reader.schema.types, strict=True))
-        return Input(schema, (batch.rename_columns(names) for batch in reader), self._files.columns)
+        return Input(schema, (batch.rename_columns(names) for batch in reader), self._files.columns, objects=objects)
 
-    def _with_views(self, statement: str) -> tuple[str, bool]:
+    def _with_views(self, statement: str, may_copy: bool = False) -> tuple[str, bool]:
         """Views of the checked rows replace the files. Also returns whether it selects whole rows of one."""
         data = statement.encode()
         names = file_names(data, self._engine.topics(), self._value_of)
@@ -67,7 +73,7 @@ class Query:
                 continue
             written = data[name.start : name.end]
             if written not in views:
-                views[written] = self._add_view(name, name.selection, is_whole_file)
+                views[written] = self._add_view(name, name.selection, is_whole_file, may_copy)
             parts += [data[end : name.start], views[written].encode()]
             end = name.end
         return b"".join([*parts, data[end:]]).decode(), is_whole_file
@@ -78,9 +84,9 @@ class Query:
         except duckdb.Error as error:
             raise LookupError(expression) from error
 
-    def _add_view(self, name: FileName, selection: Selection, is_whole_file: bool) -> str:
+    def _add_view(self, name: FileName, selection: Selection, is_whole_file: bool, may_copy: bool) -> str:
         """Returns its full name. It has a schema of its own, so that it can be called as DuckDB calls the file: orders for shop/orders.csv."""
-        own, batches = self._files.read(selection)
+        own, batches, self._is_copy = self._files.read(selection, may_copy and is_whole_file)
         names = sql_names(own.names)
         self._renamed |= {new: old for new, old in zip(names, own.names, strict=True) if new != old}
         kinds = list(map(_type_in_sql, own.types))
@@ -111,7 +117,7 @@ class Query:
             if kind == column.type:
                 yield quoted
                 continue
-            if any(types.is_timestamp(leaf) or types.is_time(leaf) for leaf in leaf_types(kind)):
+            if not self._is_copy and any(types.is_timestamp(leaf) or types.is_time(leaf) for leaf in leaf_types(kind)):
                 change = "which are written with microseconds, and in UTC if they have a zone"
                 self._files.note(f"column {own_name} has times, {change}. To keep their texts, write from 'FILE'")
             (in_sql,) = self._engine.connection.from_arrow(pa.table({"column": pa.nulls(0, kind)})).types

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import pyarrow as pa
 
 from chronik._sql.errors import SqlError
+from chronik._sql.shapes import Objects
 
 
 class Reading(NamedTuple):
@@ -28,6 +29,8 @@ class Part(NamedTuple):
 
     path: str
     batch: pa.RecordBatch
+    texts: pa.Array | None = None
+    """The JSON object of each row, as the file has it."""
 
 
 class Rows(NamedTuple):
@@ -36,6 +39,8 @@ class Rows(NamedTuple):
     schema: pa.Schema
     parts: Iterator[Part]
     is_whole: bool = False
+    objects: Sequence[Objects] = ()
+    """Those of JSON files whose fields are the columns."""
 
 
 def names_of(by_path: Mapping[str, Sequence[str]], note: Callable[[str], None]) -> list[str]:

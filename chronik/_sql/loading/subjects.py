@@ -19,7 +19,7 @@ from chronik._sql.errors import SqlError
 from chronik._sql.json_values import DECODE_ERRORS
 from chronik._sql.kafka_source import Registry, lookup
 from chronik._sql.loading.avro_writing import AvroRowWriter
-from chronik._sql.loading.json_text import json_texts
+from chronik._sql.loading.json_text import Omitted, json_texts, no_names
 from chronik._sql.loading.packing import BYTES
 from chronik._sql.loading.protobuf_writing import ProtobufRowWriter
 from chronik._sql.loading.values import NUMBER, exact_json, values_of
@@ -47,9 +47,9 @@ class Subject:
         except (*DECODE_ERRORS, LookupError, TypeError) as error:
             raise SqlError("failed", f"{self.described} cannot be used: {error}") from None
 
-    def encode(self, array: pa.Array) -> pa.Array:
+    def encode(self, array: pa.Array, omitted: Omitted = no_names) -> pa.Array:
         """Nulls stay. Raises UnwritableError."""
-        rows = list(map(exact_json, json_texts(array).to_pylist())) if self.is_json else values_of(array)
+        rows = list(map(exact_json, json_texts(array, omitted).to_pylist())) if self.is_json else values_of(array)
         try:
             return pa.array([None if row is None else self._prefix + self._write(row) for row in rows], BYTES)
         except UnwritableError as error:

@@ -4,7 +4,9 @@ from decimal import Decimal
 from pathlib import Path
 
 import msgspec
+import pyarrow as pa
 
+from chronik._sql.loading.absent_fields import added_nulls
 from chronik._sql.loading.encoding import Encoder
 from chronik._sql.loading.files import Files
 from chronik._sql.loading.inputs import input_of
@@ -16,7 +18,7 @@ exact = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
 class Loader:
-    """A load up to the encoded records. `said`: its warnings. `keys`: those of its records."""
+    """A load up to the encoded records. `said`: its warnings. `keys`, `values`: those of its records."""
 
     def __init__(self):
         self.source = MemorySource()
@@ -39,8 +41,10 @@ class Loader:
         notes = []
         with Files(options, notes.append, key=key) as files:
             rows = read(files)
-            encoder = Encoder(rows.schema, key, None, None)
+            encoder = Encoder(rows.schema, key, None, None, rows.is_copy, rows.objects)
+            notes += added_nulls(rows.objects, pa.struct(rows.schema))
             parts = [record for batch in rows.batches for record in encoder.encode(batch, 0).to_pylist()]
         self.said = "\n".join([*notes, *special_columns(rows.schema, rows.foreign, key), *changed_names(rows.schema, rows.renamed)])
+        self.values = [one["value"] for one in parts]
         self.keys = [one["key"] for one in parts]
         return [exact(one["value"]) for one in parts]

@@ -261,7 +261,8 @@ def test_json_schema_is_checked_and_an_optional_null_is_left_out():
 
 
 def table_in(files, pattern):
-    return files.store(*files.read(Selection([str(pattern)])))
+    contents = files.read(Selection([str(pattern)]))
+    return files.store(contents.schema, contents.batches)
 
 
 @pytest.fixture
