@@ -16,6 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -24,6 +25,7 @@ import msgspec
 import psutil
 import pyarrow as pa
 import pyarrow.csv
+import pyarrow.parquet
 from confluent_kafka import Producer
 from deltalake import DeltaTable
 
@@ -149,9 +151,10 @@ def run_here(what: str, servers: str, topic: str, argument: str) -> None:
     print(json.dumps([cpu_s, peak_mb, result]))
 
 
-def measure(cluster: Cluster, what: str, topic: str, argument: object = "") -> list[Any]:
+def measure(cluster: Cluster, what: str, topic: str, argument: object = "", sources: Path | None = None) -> list[Any]:
+    """`sources`: another copy of the repository, whose code is measured."""
     command = [sys.executable, "-m", "benchmarks.in_and_out", "--here", what, cluster.bootstrap_servers, topic, str(argument)]
-    return list(json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout))
+    return list(json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True, cwd=sources).stdout))
 
 
 def loads(cluster: Cluster, count: int, turns: int) -> Lines:
@@ -172,6 +175,27 @@ def loads(cluster: Cluster, count: int, turns: int) -> Lines:
             ours, peer = min(times["load"]), min(times["peer"])
             rates = f"{count / ours:,.0f} rows per CPU second, peer {count / peer:,.0f}"
             yield f"load of {name}: {rates}; ratio {peer / ours:.2f}, target {LOAD_TARGET}", peer / ours >= LOAD_TARGET
+
+
+def loads_beside(sources: Path, cluster: Cluster, count: int, turns: int) -> Lines:
+    """Compares with another version of Chronik. The cheapest turn of each counts."""
+    rows = list(map(order, range(count)))
+    with tempfile.TemporaryDirectory() as folder:
+        pyarrow.csv.write_csv(pa.Table.from_pylist(rows), Path(folder, "rows.csv"))
+        pyarrow.parquet.write_table(pa.Table.from_pylist(rows), Path(folder, "rows.parquet"))
+        Path(folder, "rows.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(rows))
+        for file in sorted(Path(folder).iterdir()):
+            times: dict[Path | None, list[float]] = {None: [], sources: []}
+            for number, (own, found) in enumerate([*times.items()] * turns):
+                topic = f"beside{file.suffix}.{number}"
+                cluster.create_topic(topic, PARTITIONS)
+                found.append(measure(cluster, "load", topic, file, own)[0])
+                cluster.delete_topic(topic)
+            ours, other = map(min, times.values())
+            yield (
+                f"load of {file.name}: {ours:.2f} s of CPU time, other version {other:.2f} s; ratio {ours / other:.2f}",
+                ours / other <= LEVEL_TARGET,
+            )
 
 
 def exports(cluster: Cluster, count: int, turns: int) -> Lines:
@@ -225,6 +249,7 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=1000, help=f"of an export that follows, with {ROUND_RECORDS} records each. 0 leaves this out")
     parser.add_argument("--upsert", type=int, default=200_000, help="keys of the smaller table with one row for each. 0 leaves this out")
     parser.add_argument("--turns", type=int, default=2, help="the cheapest counts")
+    parser.add_argument("--beside", type=Path, help="another copy of the repository; loads are compared with its own, and not with the peer")
     parser.add_argument("--here", nargs=4, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.here:
@@ -232,7 +257,8 @@ def main() -> int:
         return 0
     missed = 0
     with Cluster() as cluster:
-        parts = ((loads, arguments.load), (exports, arguments.export), (rounds, arguments.rounds), (upserts, arguments.upsert))
+        loading = loads if arguments.beside is None else partial(loads_beside, arguments.beside)
+        parts = ((loading, arguments.load), (exports, arguments.export), (rounds, arguments.rounds), (upserts, arguments.upsert))
         for line, is_met in chain.from_iterable(part(cluster, count, arguments.turns) for part, count in parts if count):
             print(line if is_met else f"{line}: MISSED", flush=True)
             missed += not is_met
