@@ -59,8 +59,8 @@ def input_of(data: Any, files: Files, key: Sequence[str], may_copy: bool) -> Inp
     reader = of_relation(data) if is_relation else _reader_of(data)
     is_of_topic = is_result(data) if is_relation else isinstance(data, TopicReader)
     foreign = () if is_of_topic else reader.schema.names
-    for name, kind in unknown_types(reader.schema).items():
-        files.note(about_unknown_type(name, kind))
+    for column, kind in unknown_types(reader.schema).items():
+        files.note(about_unknown_type(column, kind))
     return Input(reader.schema, reader, foreign, seemingly_renamed(reader.schema), objects=objects_of(data) if is_relation else ())
 
 

@@ -103,8 +103,12 @@ class Query:
         folder = f"file {next(self._numbers)}"
         view = '"memory"."{}"."{}"'.format(folder, name.alias.replace('"', '""'))
         rows = self._files.store(schema, converted())
-        self._engine.add_rows(f"rows of {folder}", StoredRows(rows, self._files.store))
         columns = ", ".join(self._columns_with_times(rows, selection)) if selection.has_times else "*"
+        if columns != "*" and any(map(_may_mix_times_and_numbers, kinds)):  # a cast in the view would fix the types of these numbers
+            typed = of_relation(self._engine.connection.from_arrow(rows).project(columns))
+            rows = self._files.store(typed.schema, typed)
+            columns = "*"
+        self._engine.add_rows(f"rows of {folder}", StoredRows(rows, self._files.store))
         self._engine.connection.execute(f'create schema "memory"."{folder}"; create view {view} as select {columns} from "rows of {folder}"')
         return view
 
@@ -122,6 +126,11 @@ class Query:
                 self._files.note(f"column {own_name} has times, {change}. To keep their texts, write from 'FILE'")
             (in_sql,) = self._engine.connection.from_arrow(pa.table({"column": pa.nulls(0, kind)})).types
             yield f"{quoted}::{in_sql} as {quoted}"
+
+
+def _may_mix_times_and_numbers(kind: pa.DataType) -> bool:
+    leaves = list(leaf_types(kind))
+    return pa.string() in leaves and any(types.is_floating(leaf) or types.is_decimal(leaf) for leaf in leaves)
 
 
 def _type_in_sql(kind: pa.DataType) -> pa.DataType:

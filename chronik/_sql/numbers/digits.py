@@ -35,14 +35,20 @@ class Digits:
         return not types.is_floating(self.type) and self.whole + self.scale > DOUBLE_DIGITS
 
     def add(self, values: pa.Array) -> None:
-        has_own_scale = types.is_floating(self.type)
-        telling = pc.unique(values.cast(pa.float64())).to_pylist() if has_own_scale else pc.min_max(values).as_py().values()
-        for number in (Decimal(str(one)) for one in telling if one is not None):
+        for number in (Decimal(str(one)) for one in _longest(values) if one is not None):
             if not number.is_finite():
                 self.whole = DIGITS_MAX + 1
                 continue
             self.whole = max(self.whole, number.adjusted() + 1)
             self.scale = max(self.scale, -int(number.as_tuple().exponent))
+
+
+def _longest(values: pa.Array) -> list[int | float | Decimal | None]:
+    """The values that may have the most digits. Arrow has no minimum of its short decimals."""
+    if types.is_floating(values.type):
+        return list(pc.unique(values.cast(pa.float64())).to_pylist())
+    wide = values.cast(pa.decimal128(DIGITS_MAX, values.type.scale)) if types.is_decimal(values.type) else values
+    return list(pc.min_max(wide).as_py().values())
 
 
 def measure(kind: pa.DataType, rows: Iterable[pa.Array]) -> list[Digits]:

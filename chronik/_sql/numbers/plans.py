@@ -56,8 +56,8 @@ class Planner:
     def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
         self._cursor = connection.cursor()
         self._cursor.execute("set python_enable_replacements = false")
-        self._written: set[tuple[int, int]] = set()
-        """The digits and scale of each decimal type that a statement has named, also in a view or macro."""
+        self._written = {(SHORT_DIGITS_MAX, 3)}
+        """The digits and scale of each decimal type that a statement has named, also in a view or macro. The first is that of a plain DECIMAL."""
 
     def remember(self, statement: str) -> None:
         self._written.update((int(digits), int(scale or 0)) for digits, scale in _WRITTEN_DECIMAL.findall(statement))
@@ -74,7 +74,8 @@ class Planner:
         risks = Risks()
         for parent, node in _nodes(plan):
             if node["type"] == "OPERATOR_CAST":
-                counts_doubles = _CHOOSING.fullmatch(parent) is not None and not wants_doubles
+                is_literal = node["children"][0]["type"] == "VALUE_CONSTANT"
+                counts_doubles = _CHOOSING.fullmatch(parent) is not None and not is_literal and not wants_doubles
                 self._add_cast(node, risks, counts_doubles)
             elif _name(node) in _ARITHMETIC:
                 risks.overflows += _lacks_room(node["return_type"])
@@ -104,8 +105,7 @@ class Planner:
             elif source["id"] == target["id"] == "DECIMAL":
                 _, scale = _digits(source)
                 digits, kept = _digits(target)
-                is_written = digits <= SHORT_DIGITS_MAX or (digits, kept) in self._written
-                if kept < scale and not is_written:
+                if kept < scale and (digits, kept) not in self._written:
                     risks.roundings.append(Rounding(scale, kept))
 
 

@@ -6,6 +6,7 @@ from decimal import Decimal
 from pathlib import Path
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from chronik._sql import api
@@ -47,6 +48,23 @@ def test_a_union_of_price_lists_keeps_each_price(lists):
     assert prices(lists.query("create table t as from 'a.csv'; from t union all from 'b.csv'")) == ["10.50", "10.25", "0.04"]
 
 
+def test_numbers_beside_times_in_an_object_keep_their_digits(load):
+    for name, price in (("a", "0.1"), ("b", "0.12345678901234567891")):
+        Path(f"{name}.jsonl").write_text(f'{{"sale": {{"day": "2026-03-31", "price": {price}}}}}')
+    rows = load.query("select sale.price, year(sale.day) as year from (from read_json('a.jsonl') union all from read_json('b.jsonl'))")
+    assert rows == [{"price": Decimal("0.1"), "year": 2026}, {"price": Decimal("0.12345678901234567891"), "year": 2026}]
+
+
+def test_numbers_in_lists_and_maps_of_parquet_keep_their_digits(load):
+    columns = {
+        "list": pa.array([[Decimal("1.25")]], pa.large_list(pa.decimal128(38, 2))),
+        "map": pa.array([[("a", Decimal("1.5"))]], pa.map_(pa.string(), pa.decimal128(38, 1))),
+        "short": pa.array([Decimal("0.125")], pa.decimal32(5, 3)),
+    }
+    pq.write_table(pa.table(columns), "a.parquet")
+    assert prices(load.query("select unnest([list[1], map['a'], short]) as price from 'a.parquet'")) == ["1.250", "1.500", "0.125"]
+
+
 def test_a_long_product_of_prices_does_not_overflow(load):
     Path("a.csv").write_text("price,rate,other\n9999999.99,1.123456789,0.5\n")
     (row,) = load.query("select price * price * rate as product, coalesce(price, other) as price from 'a.csv'")
@@ -59,6 +77,11 @@ def test_a_rounding_that_no_types_prevent_is_named_with_a_cast_that_helps(lists)
     assert "with 4 and 1 digits after the point" in lists.said
     assert "DECIMAL(38,4)" in lists.said
     assert (prices(lists.query(query.format("::decimal(38, 4)"))), lists.said) == (["0.1575", "10.5000"], "")
+
+
+def test_the_default_of_lag_keeps_its_digits_although_it_gets_the_type_of_the_column(lists):
+    rows = lists.query("select lag(a.price, 1, b.price) over () as price from 'a.csv' a, 'b.csv' b where b.id = 3")
+    assert (prices(rows), lists.said) == (["0.04"], "")
 
 
 def test_an_insert_that_rounds_to_the_type_of_the_first_file_is_named(lists):
