@@ -1,4 +1,4 @@
-"""Random tables are loaded in each way, copied and exported, and random queries combine price lists. Each cell must arrive exactly, or a message must name it."""
+"""Random tables are loaded in each way, copied, exported and queried. Each cell must arrive exactly, or a message must name it."""
 
 import csv
 import os

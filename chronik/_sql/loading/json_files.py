@@ -30,7 +30,7 @@ def json_rows(paths: Sequence[str], reading: Reading) -> Rows:
     """Values that are not all objects, or whose names SQL cannot tell apart, are whole in `_value`. Raises SqlError."""
     shape = Shape()
     rows = 0
-    for _, values in chain.from_iterable(map(_batches, paths)):
+    for _, values in chain.from_iterable(_batches(path, checks_names=True) for path in paths):
         shape.add(values)
         rows += len(values)
         reading.progress(rows)
@@ -47,7 +47,7 @@ def json_rows(paths: Sequence[str], reading: Reading) -> Rows:
 
     def parts() -> Iterator[Part]:
         for path in paths:
-            for texts, values in _batches(path):
+            for texts, values in _batches(path, checks_names=False):
                 written = pa.array(texts, pa.string())
                 whole = pa.record_batch([pa.ExtensionArray.from_storage(JSON, written)], schema=schema) if kind == JSON else None
                 yield Part(path, _converted(values, kind, schema) if whole is None else whole, written)
@@ -76,14 +76,14 @@ def _converted(values: list[Any], kind: pa.DataType, schema: pa.Schema) -> pa.Re
     return pa.record_batch(array.flatten(), schema=schema)
 
 
-def _batches(path: str) -> Iterator[tuple[list[str], list[Any]]]:
-    """Yield texts and their values."""
-    pairs = _values(path)
+def _batches(path: str, checks_names: bool) -> Iterator[tuple[list[str], list[Any]]]:
+    """Yield texts and their values. `checks_names`: refuse an object that has a name twice."""
+    pairs = _values(path, checks_names)
     while batch := list(islice(pairs, BATCH_ROWS)):
         yield [text for text, _ in batch], [value for _, value in batch]
 
 
-def _values(path: str) -> Iterator[tuple[str, Any]]:
+def _values(path: str, checks_names: bool) -> Iterator[tuple[str, Any]]:
     with open_text(path, None, "save it as UTF-8") as text:
         lines = ((number, line) for number, line in enumerate(text, 1) if not line.isspace())
         head = list(islice(lines, 2))
@@ -92,12 +92,12 @@ def _values(path: str) -> Iterator[tuple[str, Any]]:
         _, first = head[0]
         if _is_json(first) and (len(head) > 1 or not first.lstrip().startswith("[")):
             for number, line in chain(head, lines):
-                yield line.strip(), _decoded(line, path, number)
+                yield line.strip(), _decoded(line, path, number, checks_names)
             return
     with open_text(path, None, "save it as UTF-8") as text:
         document = text.read()
     if not document.lstrip().startswith("["):
-        yield _on_one_line(document, _decoded(document, path, 1))
+        yield _on_one_line(document, _decoded(document, path, 1, checks_names))
         return
     try:
         items = _ITEMS.decode(document)
@@ -105,7 +105,7 @@ def _values(path: str) -> Iterator[tuple[str, Any]]:
         raise _malformed(document, path, 1, error) from None
     for index, item in enumerate(items, 1):
         written = bytes(item).decode()
-        yield _on_one_line(written, _decoded(written, f"{path}, item {index}", None))
+        yield _on_one_line(written, _decoded(written, f"{path}, item {index}", None, checks_names))
 
 
 def _on_one_line(text: str, value: Any) -> tuple[str, Any]:
@@ -121,11 +121,11 @@ def _is_json(text: str) -> bool:
     return True
 
 
-def _decoded(text: str, path: str, line: int | None) -> Any:
+def _decoded(text: str, path: str, line: int | None, checks_names: bool) -> Any:
     """A decoder keeps only the last value of a name. Then the value has fewer colons than its text, and the slower parser looks."""
     try:
         value = json_values.decoder().decode(text)
-        if "\\u" in text or json_values.encode(value).count(b":") != text.count(":"):
+        if checks_names and ("\\u" in text or json_values.encode(value).count(b":") != text.count(":")):
             json.loads(text, object_pairs_hook=_check_names, parse_int=str, parse_float=str)
     except json_values.DECODE_ERRORS as error:
         raise _malformed(text, path, line, error) from None
