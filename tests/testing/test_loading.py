@@ -87,7 +87,7 @@ def test_the_path_of_a_csv_or_json_file(node):
     with pytest.warns(chronik.SqlWarning, match="to keep all characters of 01067"):
         chronik.write_topic("files", "a.csv", csv={"decimal": "comma"}, **addresses(node))
     chronik.write_topic("files", "*.jsonl", **addresses(node))
-    assert [one.value for one in node.records("files")] == [b'{"zip":"01067","n":1.5}'] * 2
+    assert [one.value for one in node.records("files")] == [b'{"zip":"01067","n":1.5}', b'{"zip": "01067", "n": 1.5}']
 
 
 def test_times_and_decimals_read_back_with_the_schema_of_the_frame(node):
