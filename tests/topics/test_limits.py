@@ -98,6 +98,29 @@ def test_latest_runs_the_newest_value_and_leaves_the_other_topics_of_its_group_a
     assert (indexed, len(called)) == ([99, 101], 100)
 
 
+@pytest.mark.asyncio
+async def test_latest_fetches_nothing_ahead_that_a_newer_value_could_replace(kafka):
+    """Quick calls make other handlers fetch ahead. Then all keys get a new value while one call holds the only place."""
+    keys, calls_before = 100, 40
+    indexed = []
+    may_end = asyncio.Event()
+
+    @edits.handler(group="search", latest=True, concurrency=1)
+    async def index(value):
+        indexed.append(value)
+        await (may_end.wait() if len(indexed) == calls_before else asyncio.sleep(0.01))
+
+    await edits.asend_many(range(keys), key=str)
+    async with chronik.running():
+        try:
+            await kafka.async_wait_for(lambda: len(indexed) == calls_before, PATIENCE_S)
+            await edits.asend_many(range(keys, 2 * keys), key=lambda value: str(value - keys))
+        finally:
+            may_end.set()
+        await kafka.async_wait_for(lambda: kafka.lag("search") == 0, PATIENCE_S)
+    assert sorted(indexed[calls_before:]) == list(range(keys, 2 * keys))
+
+
 def test_debounced_values_wait_for_the_end_of_their_window_and_run_once(kafka, monkeypatch):
     indexed = []
     edits.handler(group="search", latest=True)(indexed.append)

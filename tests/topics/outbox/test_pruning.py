@@ -8,9 +8,11 @@ import pytest
 
 import chronik
 from chronik._kafka.client.administration import share_groups
-from chronik._topics.outbox import handled
+from chronik._topics.link import link_to
+from chronik._topics.outbox import handled, pruning
 from chronik._topics.outbox.database import open_database
 from chronik._topics.outbox.home import Home, record_home
+from chronik._topics.outbox.relay import CLUSTER
 from chronik.testing import Cluster
 from tests.topics.outbox.support import outbox, relaying
 from tests.topics.support import CHRONIK, PATIENCE_S, client_of, started, wait_for_text
@@ -88,6 +90,41 @@ def test_open_letters_and_their_waiting_copies_keep_their_ids_at_any_age(kafka, 
     age(any_shop, 31)
     prune(kafka, any_shop)
     assert kept(any_shop) == []
+
+
+@pytest.mark.parametrize("listings_before", [1, 2])
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_values_that_die_or_are_resent_between_two_listings_keep_their_ids(kafka, shop, monkeypatch, is_dead, listings_before):
+    @orders.handler(group="billing")
+    def refuse(value):
+        raise chronik.Reject("without a word to the database")
+
+    def let_it_die():
+        kafka.run(check=False)
+        kafka.records("dlq.billing", 1, timeout=PATIENCE_S)
+        kafka.wait_for(lambda: kafka.lag("billing") == 0, PATIENCE_S)
+
+    def renew_and_change(table, source, ids):
+        """A pass renews the ids of each listing."""
+        renew(table, source, ids)
+        listings.append(ids)
+        if len(listings) == listings_before and is_dead:
+            assert resend_letters(kafka, "billing") == 1
+        elif len(listings) == listings_before:
+            let_it_die()
+
+    kafka.run()
+    orders.send("moving", id="moving")
+    if is_dead:
+        let_it_die()
+    assert note(shop, "moving") and note(shop, "finished")
+    age(shop, 400)
+    listings = []
+    renew = handled.Handled.renew
+    monkeypatch.setattr(handled.Handled, "renew", renew_and_change)
+    assert not pruning.prune(shop.url, link_to(CLUSTER)).problems
+    assert len(listings) >= listings_before
+    assert kept(shop) == ["moving"]
 
 
 def test_unfinished_values_keep_their_ids_and_hold_back_no_others(kafka, any_shop):
