@@ -121,9 +121,13 @@ RUN := $(BIN)/python -m tests.run
 test-fast: $(STAMP)
 	TEST_EXAMPLES=few $(BIN)/python -m pytest -m 'not slow and not long and not cluster' -n logical $(or $(TESTS),tests/unit tests/golden)
 
-# Quick tests of every layer, and real clusters of three nodes. Random tests try a tenth of their examples; TEST_EXAMPLES=all runs them all.
+# Quick tests of every layer, and real clusters of three nodes. tests/quick.py selects them, and random tests try a tenth of their examples.
 test: $(STAMP)
-	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m 'not slow and not long'
+	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m quick
+
+# All tests that are not slow, with all random examples.
+test-thorough: $(STAMP)
+	TEST_EXAMPLES=all $(RUN) -m 'not slow and not long'
 
 # The slow tests that every change must pass: the simulator, the properties, the releases, and those that the guarantees cite.
 test-guarantees: $(STAMP)
@@ -136,16 +140,16 @@ test-all: $(STAMP)
 else
 test-all: $(STAMP)
 	.ci/stage $(MAKE) --jobs=2 --output-sync check check-systems check-console docs
-	CHRONIK_COMPILED=0 .ci/stage $(MAKE) test TEST_EXAMPLES=all
+	CHRONIK_COMPILED=0 .ci/stage $(MAKE) test-thorough
 	CHRONIK_COMPILED=0 .ci/stage $(MAKE) test-newest
 	TEST_EXAMPLES=all .ci/stage $(MAKE) test-slow
 endif
 
-# Update tests/durations.tsv, which orders the tests, from the times of the last runs.
+# Update tests/durations.tsv, which orders the tests, from the times of the last runs. FROM=folder names the build/durations of another checkout.
 durations: $(STAMP)
-	$(BIN)/python -m tests.durations
+	$(BIN)/python -m tests.durations $(FROM)
 
-# The quick tests on the newest Python, which comes from conda-forge. It needs micromamba, or says so.
+# The tests that are not slow, on the newest Python, which comes from conda-forge. It needs micromamba, or says so.
 test-newest: $(STAMP)
 	TEST_EXAMPLES=few $(BIN)/python -m tests.packaging.newest -m 'not slow and not long'
 

@@ -5,21 +5,24 @@ Each run appends its tests to build/durations/tests.tsv. `make durations` sums t
 
 import csv
 import os
+import sys
 import time
 from collections import Counter
 from contextlib import suppress
+from pathlib import Path
 
 import psutil
 import pytest
 
-from tests.tiers import TESTS, file_of, has_nodes, tier_of
+from tests.tiers import TESTS, file_of, has_nodes, may_have_quick_tests, ordinary_tier, tier_of
 
 RECORDS = TESTS.parent / "build/durations/tests.tsv"
 """Columns: test, tier, result, wall seconds, CPU seconds."""
 TABLE = TESTS / "durations.tsv"
 """Columns: file, tier, wall seconds."""
 UNKNOWN_S = 60
-"""Slow tests that were never measured start early."""
+"""Files that were never measured start early, if they are slow or have nodes."""
+ORDINARY = ("quick", "medium")
 RESULT = pytest.StashKey[str]()
 
 
@@ -54,7 +57,8 @@ def pytest_collection_modifyitems(items):
     table = read_table(TABLE)
     expected_s = Counter()
     for file, tier in {(file_of(item.nodeid), tier_of(item)) for item in items}:
-        expected_s[file] += table.get((file, tier), 0 if tier == "quick" else UNKNOWN_S)
+        is_probably_short = tier in ORDINARY and not has_nodes(file)
+        expected_s[file] += table.get((file, tier), 0 if is_probably_short else UNKNOWN_S)
     items.sort(key=lambda item: -expected_s[file_of(item.nodeid)])
 
 
@@ -80,17 +84,32 @@ def pytest_runtest_protocol(item):
 
 
 def update(table, records):
-    """The last time in which a test has passed counts. Files that have not run keep their times, and those below a second are left out."""
+    """The last time in which a test has passed counts, in its present tier. Files that have not run keep their times."""
     latest = {test: (tier, float(wall_s)) for test, tier, result, wall_s, _ in read_rows(records) if result == "passed"}
     measured = Counter()
     for test, (tier, wall_s) in latest.items():
-        measured[file_of(test), tier] += wall_s
+        measured[file_of(test), ordinary_tier(test) if tier in ORDINARY else tier] += wall_s
     merged = read_table(table) | dict(measured)
-    rows = [(file, tier, round(seconds)) for (file, tier), seconds in merged.items() if seconds >= 1 and (table.parent / file).exists()]
+    rows = [(file, tier, round(seconds)) for (file, tier), seconds in merged.items() if is_worth_a_row(table.parent, file, tier, seconds)]
     write_rows(table, sorted(rows), "w")
 
 
+def is_worth_a_row(folder, file, tier, seconds):
+    has_left_the_tier = tier == "quick" and not may_have_quick_tests(file)
+    return (seconds >= 1 or has_nodes(file)) and (folder / file).exists() and not has_left_the_tier
+
+
+def print_sums(table):
+    sums = Counter()
+    for (file, tier), seconds in read_table(table).items():
+        sums[tier, "with nodes" if has_nodes(file) else "without nodes"] += seconds
+    for (tier, kind), seconds in sorted(sums.items()):
+        print(f"{tier}, {kind}: {seconds} s")
+
+
 if __name__ == "__main__":
-    if not RECORDS.exists():
-        raise SystemExit("no times are recorded yet; run `make test-all` first")
-    update(TABLE, RECORDS)
+    recorded = Path(sys.argv[1], RECORDS.name) if sys.argv[1:] else RECORDS
+    if not recorded.exists():
+        raise SystemExit(f"{recorded} does not exist; run `.ci/run` first, or name the folder of another run with FROM")
+    update(TABLE, recorded)
+    print_sums(TABLE)

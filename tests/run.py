@@ -31,6 +31,8 @@ NICENESS = 19
 STARVED_TIMEOUT_S = 1800
 """Time limit of a test that gets almost nothing while the others are busy."""
 FOLLOW_S = 0.5
+PLUGINS = ("anyio.pytest_plugin", "pytest_asyncio.plugin", "hypothesispytest", "timeout", "xdist")
+"""If pytest finds the plugins itself, it rewrites the assertions of their whole packages. For Chronik's, that compiles all sources once more."""
 
 
 def follow(process: subprocess.Popen[bytes], output: IO[bytes]) -> None:
@@ -59,7 +61,8 @@ def lower_session(pid: int, niceness: int) -> None:
 def main(arguments: list[str]) -> int:
     if any(argument.startswith("tests/") for argument in arguments):
         sys.exit("tests.run takes no paths; select tests with -k, -m or --area, or run pytest itself")
-    pytest = [sys.executable, "-m", "pytest", f"--numprocesses={CORES}", *arguments]
+    plugins = ["--disable-plugin-autoload", *(f"-p{name}" for name in PLUGINS)]
+    pytest = [sys.executable, "-m", "pytest", *plugins, f"--numprocesses={CORES}", *arguments]
     with_nodes = [*pytest, "--dist=loadfile", "--no-loadscope-reorder", *WITH_NODES]
     units = [*pytest, "--dist=worksteal", *(f"--ignore={folder}" for folder in (*WITH_NODES, *WITHOUT_CLOCK))]
     without_clock = [*pytest, "--dist=worksteal", f"--timeout={STARVED_TIMEOUT_S}", *WITHOUT_CLOCK]

@@ -1,6 +1,7 @@
-"""A pytest plugin that marks the tests which are `slow`, and those of the `gate` that every change must pass (docs/adr/0100).
+"""A pytest plugin that marks the tests which are `quick` or `slow`, and those of the `gate` that every change must pass (docs/adr/0100).
 
-The gate has all quick tests, the simulator, the properties, the releases, and every test that docs/reference/contract.md cites.
+`tests/quick.py` selects the quick tests. The gate has all tests that are not slow or long. Of the slow ones, it has the simulator, the properties,
+the releases, and every test that docs/reference/contract.md cites.
 """
 
 import functools
@@ -9,6 +10,8 @@ import re
 from pathlib import Path
 
 import pytest
+
+from tests import quick
 
 TESTS = Path(__file__).parent
 CONTRACT = TESTS.parent / "docs/reference/contract.md"
@@ -90,25 +93,53 @@ def is_cited(item):
     return any(words in item.originalname for words in cited().get(file_of(item.nodeid), ()))
 
 
+def is_listed(nodeid, entries):
+    name = nodeid.partition("::")[2].partition("[")[0]
+    return any(file == file_of(nodeid) and words in name for file, _, words in (entry.partition("::") for entry in entries))
+
+
+def ordinary_tier(nodeid):
+    """The tier of a test that is neither slow nor long."""
+    if has_nodes(file_of(nodeid)):
+        return "quick" if is_listed(nodeid, quick.WITH_NODES) else "medium"
+    return "medium" if is_listed(nodeid, quick.LEFT_OUT) else "quick"
+
+
+def may_have_quick_tests(file):
+    if has_nodes(file):
+        return any(entry.partition("::")[0] == file for entry in quick.WITH_NODES)
+    return file not in SLOW_FILES and file not in quick.LEFT_OUT
+
+
 def tier_of(item):
-    """The first tier that runs a test: `quick`, `gate`, `slow` or `long`."""
+    """`quick`, `medium` and `gate` are the tiers of the gate, and only the last of them is slow. The others are `slow` and `long`."""
     file = file_of(item.nodeid)
     needs_wheel = "wheel" in item.fixturenames
     is_slow = file in SLOW_FILES or needs_wheel or item.get_closest_marker("slow")
     if item.get_closest_marker("long"):
         return "long"
     if not is_slow:
-        return "quick"
+        return ordinary_tier(item.nodeid)
     if is_cited(item) or (file.startswith(FOLDERS_OF_THE_GATE) and not needs_wheel):
         return "gate"
     return "slow"
 
 
+def pytest_ignore_collect(collection_path, config):
+    """To import a file only to deselect its tests would cost time in each process."""
+    if config.getoption("markexpr") != "quick" or not collection_path.match("test_*.py"):
+        return None
+    is_left_out = not may_have_quick_tests(collection_path.relative_to(TESTS).as_posix())
+    return is_left_out or None  # False would overrule --ignore
+
+
 def pytest_itemcollected(item):
     tier = tier_of(item)
+    if tier == "quick":
+        item.add_marker(pytest.mark.quick)
     if tier in ("gate", "slow"):
         item.add_marker(pytest.mark.slow)
-    if tier in ("quick", "gate"):
+    if tier in ("quick", "medium", "gate"):
         item.add_marker(pytest.mark.gate)
 
 

@@ -1,10 +1,11 @@
 """The gate has the right tests, and starts the longest first."""
 
+import re
 from types import SimpleNamespace
 
 import pytest
 
-from tests import areas, durations, tiers
+from tests import areas, durations, quick, tiers
 
 
 def item(nodeid, marks=(), fixtures=()):
@@ -16,6 +17,8 @@ def item(nodeid, marks=(), fixtures=()):
     ("test", "tier"),
     [
         (item("unit/test_new.py::test_it"), "quick"),
+        (item("integration/test_new.py::test_it"), "medium"),
+        (item("integration/test_clients.py::test_it"), "quick"),
         (item("unit/test_new.py::test_it", ["slow"]), "slow"),
         (item("integration/test_membership.py::test_a_lost_disk_is_replaced"), "gate"),
         (item("integration/test_membership.py::test_that_no_guarantee_cites"), "slow"),
@@ -44,6 +47,47 @@ def test_the_gate_skips_no_cited_test(monkeypatch, file, outcome):
 
 def test_the_slow_files_exist():
     assert [file for file in tiers.SLOW_FILES if not (tiers.TESTS / file).exists()] == []
+
+
+@pytest.mark.parametrize(
+    ("test", "marks"),
+    [
+        ("topics/test_a.py::test_a_chosen_one[x]", {"quick", "gate"}),
+        ("topics/test_a.py::test_another[chosen]", {"gate"}),
+        ("topics/test_b.py::test_a_chosen_one", {"gate"}),
+        ("unit/test_a.py::test_any", {"gate"}),
+        ("unit/test_b.py::test_any", {"quick", "gate"}),
+    ],
+)
+def test_what_leaves_the_quick_tests_stays_in_the_gate(monkeypatch, test, marks):
+    monkeypatch.setattr(quick, "WITH_NODES", ["topics/test_a.py::chosen"])
+    monkeypatch.setattr(quick, "LEFT_OUT", ["unit/test_a.py"])
+    added = []
+    collected = item(test)
+    collected.add_marker = added.append
+    tiers.pytest_itemcollected(collected)
+    assert {one.name for one in added} == marks
+
+
+@pytest.mark.parametrize("entry", [*quick.WITH_NODES, *quick.LEFT_OUT])
+def test_the_selection_names_tests_that_exist(entry):
+    file, _, words = entry.partition("::")
+    assert tiers.has_nodes(file) == (entry in quick.WITH_NODES)
+    assert any(words in name for name in re.findall(r"def (test_\w+)", (tiers.TESTS / file).read_text()))
+
+
+def test_the_quick_tests_touch_each_area_but_the_upgrades():
+    files = [path.relative_to(tiers.TESTS).as_posix() for path in tiers.TESTS.rglob("test_*.py")]
+    assert {area for file in files if tiers.may_have_quick_tests(file) for area in areas.areas_of(file)} >= set(areas.AREAS) - {"upgrades"}
+
+
+def test_times_follow_a_file_that_has_left_the_quick_tests(tmp_path, monkeypatch):
+    monkeypatch.setattr(quick, "LEFT_OUT", ["moved.py"])
+    (tmp_path / "moved.py").touch()
+    durations.write_rows(tmp_path / "table", [("moved.py", "quick", 5)], "w")
+    durations.write_rows(tmp_path / "records", [("tests/moved.py::a", "quick", "passed", 7, 0)], "w")
+    durations.update(tmp_path / "table", tmp_path / "records")
+    assert durations.read_table(tmp_path / "table") == {("moved.py", "medium"): 7}
 
 
 def test_each_area_has_files():
