@@ -258,9 +258,10 @@ def check_schedules(cluster, warehouse):
         assert {(one["rule"], one["run"]["offset"] == one["offset"]) for one in states[len(before) :]} == {(before[-1]["rule"], True)}
 
 
-def check_gaps(cluster):
+def check_kept_records(cluster):
+    """A backup may also have finished jobs from before the thinning."""
     for topic in additions_0_6.THINNED_TOPICS:
-        assert additions_0_6.offsets_and_values(cluster, topic) == additions_0_6.KEPT_REMINDERS
+        assert set(additions_0_6.offsets_and_values(cluster, topic)) >= set(additions_0_6.KEPT_REMINDERS)
     assert [one["lag"] for one in described(cluster, "reminding")["partitions"]] == [2, 2]
     assert additions_0_6.offsets_and_values(cluster, "notes") == additions_0_6.KEPT_NOTES
 
@@ -270,7 +271,9 @@ def test_what_0_6_added_is_whole(cluster, release):
     assert folder.is_dir() == (release in SINCE_0_6)
     if release in SINCE_0_6:
         warehouse = additions_0_6.Warehouse(cluster, ROOT, folder)
-        check_gaps(cluster)
+        for topic in additions_0_6.THINNED_TOPICS:
+            assert additions_0_6.offsets_and_values(cluster, topic) == additions_0_6.KEPT_REMINDERS
+        check_kept_records(cluster)
         check_jobs(cluster, warehouse)
         check_limits(cluster, warehouse)
         check_schedules(cluster, warehouse)
@@ -295,6 +298,9 @@ def test_a_new_node_restores_the_backup(saved_by, tmp_path):
         if saved_by in SINCE_0_5:
             shop = additions_0_5.Shop(cluster, ROOT, recorded / "shop")
             check_topics(cluster, shop, receipts=[["sent", "ada", "web"]])
+        if saved_by in SINCE_0_6:
+            check_kept_records(cluster)
+            check_jobs(cluster, additions_0_6.Warehouse(cluster, ROOT, recorded / "warehouse"))
         assert cluster.surprises() == []
 
 
