@@ -17,7 +17,7 @@ from chronik.testing import Cluster
 from tests.conditions import WAIT_S
 from tests.examples import examples
 
-pytest_plugins = ["chronik.pytest_plugin", "tests.overhead", "tests.tiers", "tests.areas", "tests.durations"]
+pytest_plugins = ["chronik.pytest_plugin", "tests.overhead", "tests.tiers", "tests.areas", "tests.durations", "tests.leftovers"]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
 GIB = 1 << 30

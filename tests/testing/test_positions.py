@@ -100,17 +100,21 @@ def test_the_first_read_may_have_a_window(node, read):
         read("window", after=reader.position, since="1h")
 
 
+def delete_below(node, topic, offset):
+    """The client ends here. In a test, the exception that a failed reader keeps would hold it for ever."""
+    admin = AdminClient(node.confluent_config())
+    for deletion in admin.delete_records([TopicPartition(topic, 0, offset)]).values():
+        deletion.result()
+
+
 def test_deleted_records_are_a_gap_only_if_they_were_not_read(node, read):
     node.produce("deleted", *numbers(0, 5))
     position = end_of(read("deleted"))
     node.produce("deleted", *numbers(5, 10))
-    admin = AdminClient(node.confluent_config())
-    for deletion in admin.delete_records([TopicPartition("deleted", 0, 5)]).values():
-        deletion.result()
+    delete_below(node, "deleted", 5)
     assert read("deleted", after=position).read_all().num_rows == 5
     reader = read("deleted", after=position)
-    for deletion in admin.delete_records([TopicPartition("deleted", 0, 8)]).values():
-        deletion.result()
+    delete_below(node, "deleted", 8)
     with pytest.raises(chronik.GapError, match="offsets 5 to 7 of partition 0") as caught:
         read("deleted", after=position)
     assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
