@@ -56,7 +56,7 @@ jobs:
           fetch-depth: 0
       - uses: astral-sh/setup-uv@v7
       - run: uv venv --managed-python --python ${{ matrix.python }} && uv pip install --editable '.[dev]'
-      - run: .venv/bin/python -m tests.run -m 'not slow and not long'
+      - run: .venv/bin/python -m tests.run -m quick
         env:
           TEST_EXAMPLES: few
 
