@@ -1,6 +1,6 @@
 """A pytest plugin that ends the Kafka clients which a test has left in a reference cycle, as `pytest.raises(…) as caught` makes one.
 
-librdkafka's threads would go on after their nodes have stopped, and log each failed connection, also between two tests, where pytest captures nothing.
+librdkafka's threads would go on after their nodes have stopped. They log each failed connection, also between tests, where nothing is captured.
 """
 
 import gc

@@ -21,7 +21,6 @@ WITH_NODES = (
     "integration/test_celery.py::acknowledge_requeue_reject",
     "integration/test_key_order.py",
     "integration/test_share_groups.py",
-    "topics/outbox/test_using.py::test_blocking_connections",
     "topics/test_handlers.py::each_group_gets",
     "topics/test_handlers.py::the_last_exception",
     "topics/test_reading.py",
