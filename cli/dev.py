@@ -10,6 +10,7 @@ import asyncio
 import json
 import os
 import re
+import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -28,6 +29,7 @@ from cli.config.sources import take_environment
 from cli.exits import Exit, StartError, check_port, describe_exit, next_command, shown
 from cli.hosts import Hosts
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH, outgoing_ports
+from cli.signals import handle_other_signals
 from cli.testing.ports import Reservation
 from wal import system
 
@@ -316,6 +318,11 @@ class Node:
         if self.process is not None:
             self.process.terminate()
 
+    def reload(self) -> None:
+        """A node that is still starting would end at the signal."""
+        if sys.platform != "win32" and self.process is not None and self.ready.is_set():
+            self.process.send_signal(signal.SIGHUP)
+
     def kill(self) -> None:
         if self.process is not None:
             self.process.kill()
@@ -354,6 +361,7 @@ class DevCluster:
         """Start all nodes, print when they are ready, and watch them until a signal. Returns the exit code."""
         loop = asyncio.get_running_loop()
         processes.on_stop_signals(loop, lambda _: self.stop())
+        handle_other_signals(loop, self._reload, self._stop.set)
         started = loop.time()
         try:
             self._prepare()
@@ -366,6 +374,11 @@ class DevCluster:
             return code
         finally:
             await self._stop_all()
+
+    def _reload(self) -> None:
+        self._print("SIGHUP received: the nodes read their certificates and passwords again")
+        for node in self.nodes:
+            node.reload()
 
     def stop(self) -> None:
         """First call: shut down. Second call: kill."""

@@ -26,11 +26,12 @@ from broker.settings.live import static_settings
 from broker.version import how_to_run_compiled, is_interpreted_by_choice, running
 from chronik import _processes as processes
 from chronik._base.address import host_of
-from cli import file_modes, logs
+from cli import file_modes, logs, signals
 from cli.config import Settings, kafka_directories, node_config
 from cli.disk_links import make_links
 from cli.exits import Exit, StartError, check_port, explain, next_command
 from cli.next_start import bound_ports, obstacles_to_restart
+from cli.secrets_reload import SecretsReload
 from cli.worker_directories import has_workers
 from wal import system
 from wal.settings import WalSettings
@@ -57,6 +58,7 @@ def run_resolved(
     for warning in warnings:
         log.warning("%s", warning)
     try:
+        signals.ignore_until_handled()
         interpreter.pause_collector()
         interpreter.switch_threads_after()
         follows = _follow_parent()
@@ -177,6 +179,7 @@ def _start_again(follows_parent: bool) -> NoReturn:
     """
     logs.logger(logs.SERVER).info("Stopped; starting again")
     audit.stop()
+    signals.ignore_until_handled()
     processes.start_again(follows_parent)
 
 
@@ -250,10 +253,10 @@ def _run_loop(config: NodeConfig, run_node: RunNode | None, on_ready: Callable[[
     else:
         loop_factory = uvloop.new_event_loop
     with asyncio.Runner(loop_factory=loop_factory) as runner:
-        return runner.run(_supervise(config, run_node, on_ready))
+        return runner.run(_supervise(config, run_node, on_ready, load_again))
 
 
-async def _supervise(config: NodeConfig, run_node: RunNode, on_ready: Callable[[], None]) -> int:
+async def _supervise(config: NodeConfig, run_node: RunNode, on_ready: Callable[[], None], load_again: Callable[[], Settings] | None = None) -> int:
     """Run the node. The first SIGTERM or SIGINT shuts it down, a second one exits at once."""
     loop = asyncio.get_running_loop()
     log = logs.logger(logs.SERVER)
@@ -283,7 +286,12 @@ async def _supervise(config: NodeConfig, run_node: RunNode, on_ready: Callable[[
         log.info("%s received, stopping", name)
         task.cancel()
 
+    def stop_at_hangup() -> None:
+        if not stopping:  # both the shell and the kernel send it
+            stop("SIGHUP from a closed terminal")
+
     processes.on_stop_signals(loop, stop)
+    signals.handle_other_signals(loop, SecretsReload(config, load_again).begin, stop_at_hangup)
     try:
         return await task
     except asyncio.CancelledError:

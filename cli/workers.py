@@ -30,6 +30,8 @@ from cli.disk_links import wanted_links
 from cli.exits import NEEDS_A_PERSON, Exit, StartError, check_port, describe_exit
 from cli.next_start import obstacles_file
 from cli.ports import FIRST_PORT_STEP, PORTS_EACH
+from cli.secrets_reload import SecretsReload
+from cli.signals import handle_other_signals
 from cli.worker_directories import check_volume, directory, has_workers, run_directory, with_data
 from supervisor.cluster import ChangeError
 from supervisor.memory import total_memory
@@ -305,7 +307,7 @@ def run(config: NodeConfig, on_ready: Callable[[], None], follows: bool, load_ag
         log.info("supervisor (pid %d) starts %d workers; %d cores are available", os.getpid(), number, cores())
         with asyncio.Runner() as runner:
             _watching = runner.get_loop().create_task(_watch_configuration(config.data_dir, load_again))  # the runner cancels it
-            return runner.run(_supervise(config, planned, on_ready))
+            return runner.run(_supervise(config, planned, on_ready, load_again))
 
 
 def _describe_exit(code: int) -> str:
@@ -313,8 +315,20 @@ def _describe_exit(code: int) -> str:
     return describe_exit(code) + (" (if its log says that it was removed, repeat POST /scale)" if code == Exit.DATA_DIRECTORY else "")
 
 
-async def _supervise(config: NodeConfig, planned: list[WorkerPlan], on_ready: Callable[[], None]) -> int:
+def _pass_on_passwords(config: NodeConfig, supervisor: Supervisor) -> None:
+    """A worker gets its passwords when it starts."""
+    for worker, plan in zip(supervisor.workers, plans(config, len(supervisor.workers)), strict=True):
+        worker.plan = plan
+    try:
+        supervisor.begin_restart()
+    except ChangeError as error:
+        log.warning("the workers keep their old passwords until you send SIGUSR2: %s", error)
+
+
+async def _supervise(config: NodeConfig, planned: list[WorkerPlan], on_ready: Callable[[], None], load_again: Callable[[], Settings] | None) -> int:
     supervisor = Supervisor(planned, config.workers, ExitCodes(_describe_exit, NEEDS_A_PERSON), partial(plan_more, config))
+    reload = SecretsReload(config, load_again, partial(_pass_on_passwords, config, supervisor))
+    handle_other_signals(asyncio.get_running_loop(), reload.begin, supervisor.stop)  # `Supervisor.run` gives SIGUSR2 a meaning
     host, port = config.workers.api_host, config.workers.api_port
     if not port:
         return await supervisor.run(on_ready)

@@ -25,6 +25,8 @@ from wal.system import die_first_without_memory
 LENGTH_BYTES = 4
 READ_BYTES = 64 << 10
 KILL_S = 5.0
+OTHER_SIGNALS = tuple(signal.Signals[name] for name in ("SIGHUP", "SIGUSR1", "SIGUSR2") if hasattr(signal, name))
+"""Ordinary signals that must not end a node or its helpers."""
 NICENESS = 10
 """Clients come first, but a helper still gets a tenth of a busy processor."""
 
@@ -42,7 +44,7 @@ def launch(*arguments: str, script: str = "__main__.py", **options: Any) -> proc
 
 def become_helper() -> None:
     """Call this in the new process, after its imports."""
-    for number in (signal.SIGINT, signal.SIGTERM):  # sent to all processes of a terminal or service; the node ends this one
+    for number in (signal.SIGINT, signal.SIGTERM, *OTHER_SIGNALS):  # sent to all processes of a terminal or service; the node ends this one
         signal.signal(number, signal.SIG_IGN)
     processes.lower_priority(os.getpid(), NICENESS)
     die_first_without_memory()

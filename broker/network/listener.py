@@ -319,7 +319,9 @@ class KafkaListener:
     def _new_connection(self, via: ListenerConfig) -> asyncio.BaseProtocol:
         if via.tls is None:
             return Connection(self, via)
-        return Greeting(self._handshakes, self._certificates[via.tls].context, lambda: Connection(self, via))
+        certificates = self._certificates[via.tls]
+        certificates.refresh()
+        return Greeting(self._handshakes, certificates.context, lambda: Connection(self, via))
 
     def _schedule_sweep(self) -> None:
         self._clock.call_later(SWEEP_MS, partial(self._sweep, self._clock.now_ms() + SWEEP_MS))

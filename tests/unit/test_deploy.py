@@ -134,6 +134,11 @@ def test_systemd_does_not_restart_a_node_that_needs_a_person() -> None:
     assert found and {int(code) for code in found[1].split()} == {Exit.USAGE, Exit.DATA_DIRECTORY, Exit.DISK, Exit.DAMAGE}
 
 
+def test_systemd_restarts_a_node_after_any_other_end():
+    """With `on-failure`, an end by SIGHUP, SIGINT, SIGTERM or SIGPIPE would count as clean."""
+    assert "Restart=always" in (DEPLOY / "chronik.service").read_text().splitlines()
+
+
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     program = shutil.which("systemd-analyze")
     if program is None:
