@@ -229,6 +229,10 @@ disk-full: $(STAMP)
 networks: $(STAMP)
 	$(BIN)/python -m tests.chaos.networks --rounds $(or $(ROUNDS),32)
 
+# The nodes of a secured cluster are restarted one by one under a crowd of real clients, then every record is checked. Needs Go. CLIENTS=1000
+crowd: $(STAMP)
+	$(BIN)/python -m tests.chaos.crowd --clients $(or $(CLIENTS),1000)
+
 # Programs with three client libraries use groups and transactions; the coordinator is killed in each. ROUNDS=10
 soak: $(STAMP)
 	$(BIN)/python -m tests.integration.programs.run --rounds $(or $(ROUNDS),10)

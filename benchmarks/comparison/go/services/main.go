@@ -8,45 +8,33 @@ package main
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"log"
 	"math/rand"
 	"os"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"comparison/access"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/sasl/plain"
 )
 
 const waitMax = 60 * time.Second
 
 type job struct {
-	Access                    map[string]string
+	Access                    access.Settings
 	Topics                    []string
 	Partitions, Rate, Records int
 }
 
-// Translates librdkafka's settings.
 func (j *job) connection() []kgo.Opt {
-	seeds := kgo.SeedBrokers(strings.Split(j.Access["bootstrap.servers"], ",")...)
 	if j.Access["security.protocol"] != "SASL_SSL" {
-		return []kgo.Opt{seeds}
+		return []kgo.Opt{j.Access.Seeds()}
 	}
-	authority, err := os.ReadFile(j.Access["ssl.ca.location"])
-	if err != nil {
-		log.Fatal(err)
-	}
-	trusted := x509.NewCertPool()
-	trusted.AppendCertsFromPEM(authority)
-	login := plain.Auth{User: j.Access["sasl.username"], Pass: j.Access["sasl.password"]}
-	return []kgo.Opt{seeds, kgo.DialTLSConfig(&tls.Config{RootCAs: trusted}), kgo.SASL(login.AsMechanism())}
+	return []kgo.Opt{j.Access.Seeds(), kgo.DialTLSConfig(j.Access.TLS()), j.Access.Login()}
 }
 
 const numberStart, numberDigits = len(`{"number":"`), 10

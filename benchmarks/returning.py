@@ -1,0 +1,102 @@
+"""`python -m benchmarks.returning`: how long a crowd of clients takes to return to one node, beside Apache Kafka.
+
+Both clusters have three nodes, the same certificates, logins with PLAIN, and ACLs. One node leads the topic. The clients are idempotent producers
+of franz-go. In each round all their connections are reset at once, as by that node's restart, and each sends one record. The time runs until the last
+is acknowledged. One more client stays connected, and sends a hundred records a second.
+
+The nodes keep running, so that Kafka's JVM is warm and no start is measured. The first rounds do not count. The table has the median time of the
+others, and their worst p99. The exit code is 1 if Chronik's time exceeds Kafka's, or its p99 a second. Needs Go, a JDK and Maven.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import statistics
+import sys
+import tempfile
+from pathlib import Path
+
+from benchmarks import jars
+from benchmarks.comparison.cluster import KAFKA_SETTINGS
+from benchmarks.comparison.crowd import Crowd, Return
+from benchmarks.context import Context
+from benchmarks.processes import Children
+from benchmarks.systems.chronik import Chronik
+from benchmarks.systems.kafka import Kafka
+from benchmarks.systems.security import Security, grant
+
+PARTITIONS = 6
+P99_MAX_S = 1.0
+SYSTEMS = {"chronik": Chronik, "kafka": Kafka}
+
+
+def parse(arguments: list[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.returning", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--clients", type=int, nargs="+", default=[1000, 5000])
+    parser.add_argument("--systems", nargs="+", choices=list(SYSTEMS), default=list(SYSTEMS))
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--warm-rounds", type=int, default=3, help="rounds that do not count, after the first connections")
+    options = parser.parse_args(arguments)
+    if min(options.rounds, *options.clients) < 1:
+        parser.error("--rounds and --clients must be positive")
+    if not shutil.which("go"):
+        parser.error("`go` is not on the PATH; install it")
+    if "kafka" in options.systems and (why := jars.missing()):
+        parser.error(f"{why}; install it, or choose --systems chronik")
+    return options
+
+
+def measure(context: Context, clients: int, options: argparse.Namespace) -> Return:
+    crowd = Crowd(context, context.create_topic(PARTITIONS, replicas=[1, 2, 3]), PARTITIONS, clients)
+    rounds = [crowd.call_roll(), *(crowd.reconnect() for _ in range(options.warm_rounds + options.rounds))]
+    crowd.finish()
+    print(f"{context.system.name}, {clients} clients: {', '.join(f'{one.seconds:.2f}' for one in rounds)} s", file=sys.stderr)
+    counted = rounds[-options.rounds :]
+    return Return(statistics.median(one.seconds for one in counted), max(one.bystander_p99_s for one in counted))
+
+
+def measure_all(options: argparse.Namespace, directory: Path) -> dict[tuple[int, str], Return]:
+    """By number of clients and system."""
+    children, security = Children(), Security.create(directory / "certificates")
+    children.guard()
+    found = {}
+    for name in options.systems:
+        system = SYSTEMS[name](children)
+        system.security = security
+        system.settings = KAFKA_SETTINGS if name == "kafka" else {}
+        context = Context(system, children, directory / name)
+        try:
+            system.start(context.directory)
+            grant(context.admin())
+            found |= {(clients, name): measure(context, clients, options) for clients in options.clients}
+        finally:
+            children.stop_all()
+    return found
+
+
+def misses(found: dict[tuple[int, str], Return], clients: int) -> list[str]:
+    ours, theirs = found.get((clients, "chronik")), found.get((clients, "kafka"))
+    missed = []
+    if ours and theirs and ours.seconds > theirs.seconds:
+        missed.append(f"{clients} clients take {ours.seconds / theirs.seconds:.2f} times as long as with Kafka")
+    if ours and ours.bystander_p99_s > P99_MAX_S:
+        missed.append(f"beside {clients} clients, the p99 of a connected one is {ours.bystander_p99_s:.2f} s")
+    return missed
+
+
+def main(arguments: list[str]) -> int:
+    options = parse(arguments)
+    with tempfile.TemporaryDirectory(prefix="returning-") as name:
+        found = measure_all(options, Path(name))
+    print("| clients | system | all are back after | p99 of a connected client |\n|---:|---|---:|---:|")
+    for (clients, system), one in sorted(found.items()):
+        print(f"| {clients:,} | {system} | {one.seconds:.2f} s | {one.bystander_p99_s * 1000:.0f} ms |")
+    missed = [text for clients in options.clients for text in misses(found, clients)]
+    for text in missed:
+        print(f"missed: {text}")
+    return int(bool(missed))
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,99 @@
+"""Restarts the nodes of a secured cluster one by one under a crowd of real clients: each with SIGTERM, then each with kill -9.
+
+All clients must be served again after each restart. In the end, the log must have each record of each client, once and in order. Needs Go.
+"""
+
+import argparse
+import shutil
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from pathlib import Path
+
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
+
+from benchmarks.comparison.crowd import Crowd
+from benchmarks.context import Context
+from benchmarks.processes import Children
+from benchmarks.systems.chronik import Chronik
+from benchmarks.systems.security import PREFIX, Security, grant
+from tests.conditions import WAIT_S
+from tests.processes import wait_until
+
+PARTITIONS = 12
+EVERY_MS = 1_000
+
+
+def has_returned(context, topic, node):
+    """Whether all replicas are in sync, and `node` leads again, so that its clients must connect to it."""
+    admin = context.admin()
+    partitions = admin.list_topics(topic, timeout=10).topics[topic].partitions.values()
+    return all(len(one.isrs) == 3 for one in partitions) and any(one.leader == node for one in partitions)
+
+
+def read_sequences(context, topic):
+    """The sequence numbers in the log, by client."""
+    consumer = Consumer({**context.system.access(), "group.id": f"{PREFIX}check", "enable.auto.commit": False, "enable.partition.eof": True})
+    consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)])
+    found, ended = defaultdict(list), set()
+    while len(ended) < PARTITIONS:
+        message = consumer.poll(WAIT_S)
+        assert message is not None, f"only the partitions {sorted(ended)} could be read"
+        if not message.error():
+            client, sequence = map(int, message.value().split())
+            found[client].append(sequence)
+        elif message.error().code() == KafkaError._PARTITION_EOF:
+            ended.add(message.partition())
+        else:
+            raise KafkaException(message.error())
+    consumer.close()
+    return found
+
+
+def run(context, clients):
+    """Returns the problems."""
+    system = context.system
+    system.start(context.directory)
+    grant(context.admin())
+    topic = context.create_topic(PARTITIONS)
+    crowd = Crowd(context, topic, PARTITIONS, clients, EVERY_MS)
+    print(f"{clients} clients are served after {crowd.call_roll().seconds:.1f} s", flush=True)
+    for how, end in (("SIGTERM", system.stop_node), ("kill -9", system.kill_node)):
+        for node in system.ports:
+            began = time.monotonic()
+            end(node)
+            system.restart(node)
+            wait_until(f"node {node} to lead again", lambda node=node: has_returned(context, topic, node))
+            crowd.call_roll()
+            print(f"{how} of node {node}: it leads again, and all clients are served, after {time.monotonic() - began:.1f} s", flush=True)
+    counts = crowd.finish()
+    found = read_sequences(context, topic)
+    print(f"{sum(counts)} records were acknowledged, and {sum(map(len, found.values()))} are in the log")
+    wrong = [client for client, count in enumerate(counts) if found[client] != list(range(count))]
+    problems = [f"client {client} sent {counts[client]} records, but the log has {found[client]}" for client in wrong]
+    logs = [(system.node_directory(node) / "node.log").read_text() for node in system.ports]
+    return problems + [line for log in logs for line in log.splitlines() if "[ERROR]" in line or "[CRITICAL]" in line]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--clients", type=int, default=1000)
+    clients = parser.parse_args().clients
+    if not shutil.which("go"):
+        parser.error("`go` is not on the PATH; install it")
+    directory, children = Path(tempfile.mkdtemp(prefix="crowd-")), Children()
+    print(f"files, kept after a failure: {directory}", flush=True)
+    children.guard()
+    system = Chronik(children)
+    system.security = Security.create(directory / "certificates")
+    problems = run(Context(system, children, directory), clients)
+    children.stop_all()
+    print(*problems[:20], f"problems: {len(problems)}", sep="\n")
+    if not problems:
+        shutil.rmtree(directory)
+    return int(bool(problems))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
