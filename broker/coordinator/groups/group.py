@@ -190,12 +190,12 @@ class Group:
     def has_room(self, member_id: str, members_max: int) -> bool:
         """Whether the member fits into group.max.size (KIP-389). During a rebalance only members that have joined count, so the first to join
         stay."""
+        if len(self.members) < members_max:
+            return True  # without counting, which each member of a large group would repeat
         if member_id in self.members:
             waiting = self.members[member_id].joining is not None
             return self.state is not GroupState.PREPARING or waiting or self._joined() < members_max
-        if self.state is GroupState.PREPARING:
-            return self._joined() < members_max
-        return len(self.members) < members_max
+        return self.state is GroupState.PREPARING and self._joined() < members_max
 
     def _joined(self) -> int:
         return sum(1 for member in self.members.values() if member.joining is not None)
