@@ -8,7 +8,7 @@ import sys
 if not __package__:  # started by its path (chronik.program); the package may not be installed
     sys.path.append(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
-from chronik._command.startup import prepare
+from chronik._startup import prepare
 
 
 def main() -> None:

@@ -83,7 +83,7 @@ def _run_server(arguments: list[str]) -> None:
 
 def _run_ctl(arguments: list[str], *, merged: bool = False) -> None:
     """`merged`: its help and completion also list the commands of the other programs."""
-    from chronik._command.startup import prepare
+    from chronik._startup import prepare
 
     prepare()
     from cli.ctl.app import main as run

@@ -1,4 +1,4 @@
-"""The first step of every command that runs the broker's packages."""
+"""Prepares the process for a command that runs the broker's packages."""
 
 from __future__ import annotations
 
