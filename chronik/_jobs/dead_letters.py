@@ -1,4 +1,4 @@
-"""The headers with which a share group marks a record that it has given up (KIP-1191)."""
+"""Reads and writes the headers of dead letters (KIP-1191), and of the copies that resend their jobs."""
 
 from __future__ import annotations
 
@@ -11,16 +11,21 @@ HEADER_PREFIX = "__dlq.errors."
 MESSAGE_HEADER = HEADER_PREFIX + "message"
 COUNT_HEADER = HEADER_PREFIX + "delivery.count"
 RESENT_FOR = HEADER_PREFIX + "resent.for"
-"""Not in Kafka: the group whose dead letter this record repeats. The other groups have had the original."""
+"""Not in Kafka: it names the group whose dead letter this record repeats. The other groups have had the original."""
 DEDUPLICATION_HEADER = HEADER_PREFIX + "chronik.deliver.once"
-"""Not in Kafka: "TICKET TIMESTAMP TOPIC". The ticket stands for the letter. The rest tells its copy from a record that has inherited the headers."""
+"""Not in Kafka: its value is "ID TIMESTAMP TOPIC". All copies of a letter have the same id.
+
+The rest tells a copy from a record that has inherited its headers.
+"""
 PROGRESS_SUFFIX = ".resent"
 """Until the upgrade to 0.6.0 is finalized, the consumer group with this suffix stores how far a share group's letters are resent."""
 LETTER_HOLD = "errors.deadletterqueue.retention.hold.enable"
-"""A setting of topics."""
+"""This setting of a topic keeps its open dead letters beyond its retention."""
 
 
 class Origin(NamedTuple):
+    """An origin is the place of the job behind a dead letter, with the group that has given it up."""
+
     topic: str
     partition: int
     offset: int
@@ -28,7 +33,7 @@ class Origin(NamedTuple):
 
 
 def origin_of(record: Record) -> Origin | None:
-    """None unless the record is a dead letter."""
+    """Return None unless the record is a dead letter."""
     headers = dict(record.headers)
     try:
         topic, partition, offset, group = ((headers[HEADER_PREFIX + name] or b"").decode() for name in Origin._fields)
@@ -51,19 +56,19 @@ def unmarked(record: Record) -> Record:
 
 
 def resent(record: Record, group: str) -> Record:
-    """A dead letter of `group`, or its original, as it goes back into its topic."""
+    """Return a dead letter of `group`, or its original, as it goes back into its topic."""
     return record._replace(headers=(*unmarked(record).headers, (RESENT_FOR, group.encode())))
 
 
 def with_deduplication_id(copy: Record, topic: str, letter: Record, source: tuple[bytes, int]) -> Record:
-    """Mark a `resent` record for `topic`. `source`: topic id and partition of its letter."""
+    """Mark a `resent` record for `topic`. `source` is the topic id and the partition of its letter."""
     identity = b"%b %d %d %d" % (*source, letter.offset, letter.timestamp)
-    ticket = int.from_bytes(blake2b(identity, digest_size=7).digest(), "big")
-    return copy._replace(headers=(*copy.headers, (DEDUPLICATION_HEADER, f"{ticket} {copy.timestamp} {topic}".encode())))
+    number = int.from_bytes(blake2b(identity, digest_size=7).digest(), "big")
+    return copy._replace(headers=(*copy.headers, (DEDUPLICATION_HEADER, f"{number} {copy.timestamp} {topic}".encode())))
 
 
 class Copy(NamedTuple):
-    """A record that repeats a dead letter of `group`."""
+    """A copy is a record that repeats a dead letter of `group`."""
 
     offset: int
     group: str
@@ -71,14 +76,17 @@ class Copy(NamedTuple):
 
 
 def copy_of(record: Record, topic: str, batch_ms: int) -> Copy | None:
-    """None for any other record. `batch_ms`: the first timestamp of its batch, which stays the sender's in a topic with LogAppendTime."""
+    """Return None unless the record is a copy.
+
+    `batch_ms` is the first timestamp of its batch, which stays the sender's in a topic with LogAppendTime.
+    """
     headers = dict(record.headers)
     group = headers.get(RESENT_FOR)
-    ticket, _, seal = (headers.get(DEDUPLICATION_HEADER) or b"").partition(b" ")
-    if group is None or not ticket.isdigit():
+    number, _, seal = (headers.get(DEDUPLICATION_HEADER) or b"").partition(b" ")
+    if group is None or not number.isdigit():
         return None
     is_own = any(seal == f"{time_ms} {topic}".encode() for time_ms in (record.timestamp, batch_ms))
-    return Copy(record.offset, group.decode(errors="replace"), int(ticket[:18])) if is_own else None
+    return Copy(record.offset, group.decode(errors="replace"), int(number[:18])) if is_own else None
 
 
 def is_for_another_group(record: Record, group: str) -> bool:

@@ -1,4 +1,4 @@
-"""The record header that holds a record back from share groups until a given time."""
+"""Reads the header that delays a job: share groups get its record only from a given time on."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from decimal import Decimal
 from math import ceil
 
 DELIVER_AT = "chronik.deliver.at"
-"""Share groups get a record with this header only from the time in it on."""
+"""Its value is a number since 1970, or a time in ISO 8601."""
 VALUE_BYTES_MAX = 100
 TIME_MS_MAX = 253_402_300_800_000
-"""The end of the year 9999."""
+"""The year 9999 ends at this time."""
 _SECONDS_BELOW, _MICROSECONDS_FROM, _NANOSECONDS_FROM = 10**11, 10**15, 10**18
 _NUMBER = re.compile(r"\d+(\.\d*)?([eE]\+?\d\d?)?")
 _ZONE_NAME = re.compile(r"\[[\w/+:-]+\]$")
@@ -20,7 +20,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def due_time_ms(headers: Sequence[tuple[str, bytes | None]]) -> int:
-    """The time in the last such header, 0 if there is none. Raises ValueError, whose text contains nothing of the record."""
+    """Return the time in the last such header, or 0 if there is none. Raises ValueError, whose text contains nothing of the record."""
     value = dict(headers).get(DELIVER_AT)
     if value is None:
         return 0

@@ -1,4 +1,4 @@
-"""The limits of a share group, as brokers and clients spell them in its settings (docs/adr/0144). Pure.
+"""Reads the limits of a share group, as brokers and clients spell them in its settings (docs/adr/0144).
 
 Each limit has two settings: the operator's, and one with the suffix `DECLARED`, which workers write. So a restart undoes nothing that an
 operator has chosen. Both are lists of entries, `VALUE` for all topics or `TOPIC:VALUE` for one.
@@ -22,16 +22,17 @@ _UNIT_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
 class Rate(NamedTuple):
-    """At most `jobs` begin in any period."""
+    """A rate lets at most `jobs` begin in any period."""
 
     jobs: int
     period_ms: int
 
 
 class Entry(NamedTuple):
-    """One element of a setting. `topic`: "" if it is for all topics that have no entry of their own."""
+    """An entry is one element of a setting."""
 
     topic: str
+    """It is "" for all topics that have no entry of their own."""
     value: str
 
     def __str__(self) -> str:
@@ -39,7 +40,7 @@ class Entry(NamedTuple):
 
 
 def read_rate(text: str) -> Rate | None:
-    """None for a text that is no rate."""
+    """Return None for a text that is no rate."""
     found = re.fullmatch(RATE_PATTERN, text)
     if found is None:
         return None
@@ -53,7 +54,7 @@ def read_entries(setting: str) -> list[Entry]:
 
 
 def entry_for(topic: str, *settings: str) -> Entry | None:
-    """The entry that holds for a topic. The first setting that has one decides, and in it the last entry."""
+    """Return the entry that holds for a topic. The first setting that has one decides, and in it the last entry."""
     for setting in settings:
         by_topic = {entry.topic: entry for entry in read_entries(setting)}
         entry = by_topic.get(topic) or by_topic.get("")

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class Obstacle(StrEnum):
-    """What keeps due jobs waiting, other than members that are busy. The admin API and the metrics show these values."""
+    """An obstacle keeps due jobs waiting; members that are busy are none. The admin API and the metrics show these values."""
 
     NEVER_READ = "never_read"
     NO_MEMBERS = "no_members"
@@ -29,4 +29,4 @@ class Obstacle(StrEnum):
 
 
 CHOSEN_OBSTACLES = frozenset((Obstacle.RATE_LIMIT, Obstacle.KEY_CONCURRENCY, Obstacle.KEY_ORDER, Obstacle.KEY_LATEST))
-"""The group's own limits. Jobs that wait for them are no fault."""
+"""These are the group's own limits. Jobs that wait for them are no fault."""

@@ -1,4 +1,4 @@
-"""The queries with which clients list the jobs of a share group, and their answers. Both travel as msgpack in a tagged field (docs/adr/0139).
+"""Defines the job query and its answer, which travel as msgpack in a tagged field, and the actions on jobs (docs/adr/0139).
 
 A leader knows jobs only by their offsets. The client reads their keys and values with ordinary fetches.
 """
@@ -11,22 +11,22 @@ from hashlib import blake2b
 import msgspec
 
 END = (1 << 63) - 1
-"""Beyond every offset."""
+"""It lies beyond every offset."""
 SPANS_MAX = 1_000
-"""Of one answer."""
+"""An answer has at most so many spans."""
 ACTION_RECORDS_MAX = 2_000
-"""Of one request that cancels jobs or makes them due."""
+"""One request acts on at most so many jobs."""
 KEY_BYTES_MAX = 64
 HEADLINE_CHARACTERS_MAX = 200
 EXCEPTION_CHARACTERS_MAX = 80
 LABEL_CHARACTERS = 12
 """A leader stores the group of a letter in so many characters before its exception."""
 FAILURE_HEADER, FAILURES_HEADER = "chronik.failure", "chronik.failures"
-"""Of a record that repeats a failed job, as Celery's retries do: the exception, and the number of failed attempts."""
+"""A record that repeats a failed job, as Celery's retries do, has the exception and the number of failed attempts in these."""
 
 
 class JobState(StrEnum):
-    """The states of an unfinished job."""
+    """An unfinished job is in one of these states."""
 
     RUNNING = "running"
     """A member holds it. That includes what the member has fetched ahead."""
@@ -76,62 +76,66 @@ def letter_exception(reason: str) -> str:
 
 
 class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Asks for the jobs of a partition from offset `first` to before `stop` that have one of `states`, and `exception` unless that is None.
-
-    With a `spans_max` of 0, it asks for their counts. `keys`: it asks which record holds each of these short keys.
-    `letters`: it asks for the group's open letters in a dead-letter topic. With partition -1, it asks only for `JobAnswer.letter_topic`.
-    """
+    """A job query asks for the jobs of a partition from offset `first` to before `stop` that have one of `states`."""
 
     topic: str
     partition: int
+    """With -1 and `letters`, it asks only for `JobAnswer.letter_topic`."""
     first: int = 0
     stop: int = END
     states: frozenset[JobState] = frozenset(JobState)
     exception: str | None = None
+    """Unless it is None, only jobs whose last failure has this type match."""
     spans_max: int = SPANS_MAX
+    """With 0, it asks for the counts of the jobs."""
     keys: list[bytes] = []
+    """It asks which record holds each of these short keys."""
     letters: bool = False
+    """It asks for the group's open letters in a dead-letter topic."""
 
 
 class JobSpan(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Jobs from offset `first` to before `stop` that are alike. Times are those of the wall clock, or 0.
-
-    `failures`: attempts so far. `reason`: the headline of the last; in the answer about one record, with its traceback if the leader has it.
-    `is_unread`: the leader has not seen these records, so some may be delayed, and some offsets may have none.
-    """
+    """A span has the jobs from offset `first` to before `stop`, which are alike. Times are those of the wall clock, or 0."""
 
     first: int
     stop: int
     state: JobState
     failures: int = 0
+    """So many attempts have failed."""
     due_ms: int = 0
     reason: str = ""
+    """It is the headline of the last failure. The answer about one record adds the traceback, if the leader has it."""
     member: str = ""
     since_ms: int = 0
     is_unread: bool = False
+    """The leader has not seen these records, so some may be delayed, and some offsets may have none."""
 
 
 class JobAnswer(msgspec.Struct, frozen=True):
-    """Covers the offsets of the query below `next_offset`. `counts`: jobs by state and exception. `holders`: an offset or -1 for each key.
-
-    `letter_topic`: the topic of the query if it has letters of any group, otherwise the group's own. `letter_state`: in the answer about one letter.
-    `lacks_letters`: the leader has no room for the newest ones.
-    """
+    """A leader answers a job query with this."""
 
     topic_id: bytes
     wall_ms: int
     read_committed: bool
     next_offset: int = END
+    """The answer covers the offsets of the query below it."""
     spans: list[JobSpan] = []
     counts: list[tuple[JobState, str, int]] = []
+    """It counts the jobs by state and exception."""
     holders: list[int] = []
+    """It has an offset, or -1, for each key of the query."""
     letter_topic: str = ""
+    """It is the topic of the query if that has letters of any group, and otherwise the group's own."""
     letter_state: LetterState | None = None
+    """Only the answer about one letter has it."""
     lacks_letters: bool = False
+    """The leader's dead-letter index has no room for the newest letters."""
 
 
 class ActionResult(msgspec.Struct, frozen=True):
-    """The result of an action: the `jobs` that it has changed. `running`: those of them that a member held."""
+    """A leader answers an action with this."""
 
     jobs: int = 0
+    """It has changed so many jobs."""
     running: int = 0
+    """A member held so many of them."""

@@ -1,4 +1,4 @@
-"""The id of a record, which all of its copies share (docs/adr/0142).
+"""Reads and adds the id of a record, which all of its copies share (docs/adr/0142).
 
 A sender puts it into a header. For a record without that header, it is derived from place, time and content, and whoever copies the record adds it.
 """
@@ -24,7 +24,7 @@ def id_of(record: Record, topic: str, partition: int) -> str:
 
 
 def id_text(content: bytes) -> str | None:
-    """None unless the bytes are a valid id: short UTF-8 without control characters."""
+    """Return None unless the bytes are a valid id: short UTF-8 without control characters."""
     if len(content) > ID_BYTES_MAX:
         return None
     if content.isalnum():

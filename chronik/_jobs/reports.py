@@ -1,4 +1,4 @@
-"""The results of `client.queues.board`, as the command and the admin API publish them. Fields may be added, but never renamed or removed."""
+"""Defines the results of `client.listing` that the command and the admin API publish. Fields may be added, but never renamed or removed."""
 
 # The annotations are not postponed: older versions of pydantic look for their names in the module of a subclass.
 

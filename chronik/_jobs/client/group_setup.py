@@ -24,7 +24,7 @@ KEEPS_JOBS = {"share.retention.hold.enable": "true", "share.renew.acknowledge.en
 
 
 class GroupSetup:
-    """The settings of one share group, read once, and the way to change them. Raises ClientError.
+    """Reads the settings of one share group once, and changes them. Raises ClientError.
 
     A front end chooses its changes with `differing` and `unset`, and then calls `apply`.
     """
@@ -50,11 +50,11 @@ class GroupSetup:
         return bool(self._rows[name]["changed"])
 
     def differing(self, needed: Mapping[str, str]) -> dict[str, str]:
-        """The changes for settings that must have these values."""
+        """Return the changes for settings that must have these values."""
         return {name: value for name, value in needed.items() if self.value(name).lower() != value}
 
     def unset(self, defaults: Mapping[str, str]) -> dict[str, str]:
-        """The changes for settings whose value an operator may choose."""
+        """Return the changes for settings whose value an operator may choose."""
         return {name: value for name, value in defaults.items() if not self.is_set(name)}
 
     def ensure_dead_letters(self) -> None:

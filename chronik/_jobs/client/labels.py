@@ -1,4 +1,4 @@
-"""The texts with which a worker names itself and the failures of its jobs, for the lists of members and jobs."""
+"""Writes the texts with which a worker names itself and the failures of its jobs, for the lists of members and jobs."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ def member_name(role: str) -> str:
 
 
 def reason_of(error: BaseException, trace: str = "") -> str:
-    """`Type: message` in the first line, and then the traceback."""
+    """Return `Type: message` in the first line, and then the traceback."""
     parts = traceback.format_exception_only(error)
     summary = next(part for part in parts if not part.startswith(" "))  # a SyntaxError begins with its place
     return f"{summary}\n{trace}".rstrip()
 
 
 def retry_headers(error: BaseException, failures: int) -> dict[str, bytes]:
-    """For a new record that repeats a failed job."""
+    """Return the headers of a new record that repeats a failed job."""
     line = reason_of(error).partition("\n")[0][:LINE_LENGTH_MAX]
     return {FAILURE_HEADER: line.encode(errors="backslashreplace"), FAILURES_HEADER: b"%d" % failures}

@@ -1,6 +1,6 @@
 """Lists, resends and discards the open dead letters of a share group (docs/adr/0140). Everything here raises ClientError.
 
-A letter is closed after its copy is written, so none is lost. All copies of a letter have the same ticket, and the group gets only the first.
+A letter is closed after its copy is written, so none is lost. All its copies have the same deduplication id, so the group gets only the first.
 """
 
 from __future__ import annotations
@@ -26,41 +26,44 @@ from chronik._kafka.records.reader import Record
 
 RESEND_LETTERS_MAX = 500
 RESEND_BYTES = 8 << 20
-"""Letters are closed after so many, or so many bytes. A leader remembers ten times as many tickets."""
+"""Letters are closed after so many, or so many bytes. A leader remembers ten times as many deduplication ids."""
 
 
 @dataclass(frozen=True)
 class Letter:
-    """One open letter. `place` is in the dead-letter topic. `record`: the job, without key and value if neither the letter nor its topic has it.
-
-    `reason`: with its traceback. `time_ms`: when the job was given up.
-    """
+    """A letter is one open dead letter with its job."""
 
     place: Place
+    """It is in the dead-letter topic."""
     origin: Origin
     record: Record
+    """It is the job, without key and value if neither the letter nor its topic has them."""
     attempts: int
     reason: str
+    """It includes the traceback."""
     time_ms: int
+    """The job was given up at this time."""
 
 
 class LetterPage(NamedTuple):
-    """`following`: where the next page begins, None after the last."""
+    """It is one page of a `LetterList`."""
 
     letters: list[Letter]
     following: Place | None
+    """The next page begins here. It is None after the last."""
 
 
 class LetterList:
-    """The open letters of a group that match a selection, whatever its states.
+    """Finds the open letters of a group that match a selection, whatever its states.
 
     If the selection names a dead-letter topic, its partition and offset are those of the letter. Otherwise they are those of the job.
-    `topic`: the group's dead-letter topic, or "". `hidden_topics`: those that were left out so far, because the user may not read them.
     """
 
     def __init__(self, client: Client, group: str, selection: Selection) -> None:
         self.hidden_topics: set[str] = set()
+        """These were left out so far, because the user may not read them."""
         self.topic = ask(client, group, JobQuery(selection.topic or "", -1, letters=True)).letter_topic
+        """It is the group's dead-letter topic, or ""."""
         self._client = client
         self._group = group
         names_letters = selection.topic == self.topic
@@ -172,7 +175,7 @@ def discard(client: Client, group: str, targets: Iterable[Targets]) -> int:
 
 
 def state_of(client: Client, place: Place) -> LetterState | None:
-    """None if the record is no dead letter, or the cluster keeps no states yet."""
+    """Return None if the record is no dead letter, or the cluster keeps no states yet."""
     record = next(iter(originals(client, [Origin(*place, "")]).values()), None)
     origin = None if record is None else origin_of(record)
     if origin is None or not has_states(client, origin.group):

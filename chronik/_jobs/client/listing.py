@@ -1,4 +1,4 @@
-"""The unfinished and dead jobs of a share group as one list, for the command, the admin API and the console.
+"""Lists the unfinished and the dead jobs of a share group together, for the command, the admin API and the console.
 
 Everything here raises ClientError, or ValueError for a request that makes no sense. Brokers check the rights.
 """
@@ -37,10 +37,11 @@ class JobRow(NamedTuple):
 
 
 class JobRows(NamedTuple):
-    """`following`: the `start` of the next page, None after the last."""
+    """It is one page of a listing."""
 
     rows: list[JobRow]
     following: str | None
+    """It is the `start` of the next page, and None after the last."""
 
 
 def name_of(place: Place | RecordPlace) -> str:
@@ -55,7 +56,7 @@ def read_place(name: str) -> Place:
 
 
 def topics_of(client: Client, group: str) -> list[str]:
-    """Return those that the user may describe. Raises RefusedError unless it is a share group."""
+    """Return the group's topics that the user may describe. Raises RefusedError unless it is a share group."""
     names = {topic for topic, _ in share_groups.positions(client, group)}
     if names:
         return sorted(names)
@@ -73,7 +74,7 @@ def foreign_topic(group: str, topic: str, topics: list[str]) -> RefusedError:
 
 
 class JobListing:
-    """The jobs that match `selection` and have one of `states`. A dead job can also be selected by the place of its letter."""
+    """A job listing has the jobs that match `selection` and have one of `states`. The place of its letter also selects a dead job."""
 
     def __init__(self, client: Client, group: str, selection: Selection, states: tuple[State, ...] = STATES) -> None:
         if selection.offset is not None and None in (selection.topic, selection.partition):
@@ -89,7 +90,7 @@ class JobListing:
 
     @property
     def hidden(self) -> list[str]:
-        """The topics that were left out so far, because the user may not read them."""
+        """These topics were left out so far, because the user may not read them."""
         return sorted({topic for one in self._lists for topic in one.hidden_topics})
 
     def summary(self) -> JobSummary:
@@ -167,7 +168,7 @@ class JobListing:
 
     @cached_property
     def _workers(self) -> dict[str, str]:
-        """Names for the random member ids of Kafka's clients. Chronik's ids have host, process and handler, with colons.
+        """Return names for the random member ids of Kafka's clients. Chronik's ids have host, process and handler, with colons.
 
         A broker describes members only to a user who may describe all their topics.
         """

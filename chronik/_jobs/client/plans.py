@@ -1,4 +1,4 @@
-"""Actions on jobs that were counted before. A plan names offsets, so jobs that arrive while somebody reads the count stay unresult."""
+"""Acts on jobs that were counted before. A plan names offsets, so it leaves out the jobs that arrive while somebody reads the count."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _Packed = tuple[str, str, list[tuple[str, bytes, _Partition, list[_Step]]]]
 
 @dataclass(frozen=True)
 class Plan:
-    """An action with its jobs."""
+    """A plan is an action with its jobs."""
 
     group: str
     action: Action
@@ -49,7 +49,7 @@ class Plan:
 
     @staticmethod
     def unpack(text: str, group: str, action: Action) -> Plan:
-        """Raises ValueError."""
+        """Read the text of `packed`. Raises ValueError."""
         stream = zlib.decompressobj()
         try:
             data = stream.decompress(urlsafe_b64decode(text), UNPACKED_BYTES_MAX)
@@ -64,7 +64,7 @@ class Plan:
         return Plan(group, action, targets)
 
     def apply(self, client: Client) -> JobOutcome:
-        """Raises ClientError. Some of the jobs may be changed then, and the plan can be applied again."""
+        """Send the action. Raises ClientError; some of the jobs may be changed then, and the plan can be applied again."""
         running = 0
         missing = 0
         if self.action == "resend":

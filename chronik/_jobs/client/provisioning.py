@@ -29,7 +29,7 @@ Revisit = Callable[[Client, Mapping[str, str]], None]
 
 
 def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
-    """None if it does not exist. Raises RefusedError if the user may not know."""
+    """Return None if it does not exist. Raises RefusedError if the user may not know."""
     found = client.metadata([name]).topics[0]
     if found.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
         return None
@@ -122,7 +122,7 @@ class _GroupWatch:
 class Provisioner:
     """Keeps the topics and the group of one consumer usable, also after they were deleted or the cluster was replaced. It is a `Prepare`.
 
-    `ensure_group` gives the group its settings. `retention_ms`: that of a topic that the group holds; None for the brokers' default.
+    `ensure_group` gives the group its settings. A topic that the group holds gets `retention_ms`, or with None the brokers' default.
     """
 
     def __init__(

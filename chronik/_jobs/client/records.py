@@ -23,10 +23,7 @@ _OFFSET = attrgetter("offset")
 
 
 class JobRecords:
-    """Reads one partition as its group does. The offsets that it is asked for must ascend. Raises ClientError.
-
-    `_records`: those of the batch that ends before `_stop`. `_batches`: the later ones of the last fetch, each after its end.
-    """
+    """Reads one partition as its group does. The offsets that it is asked for must ascend. Raises ClientError."""
 
     def __init__(self, client: Client, tp: TopicPartition, answer: JobAnswer) -> None:
         options = FetchOptions(isolation=int(answer.read_committed), partition_bytes=FETCH_BYTES)
@@ -34,7 +31,9 @@ class JobRecords:
         self._patience_s = client.seconds
         self._tp = tp
         self._batches: deque[tuple[int, memoryview | None]] = deque()
+        """It has the unread batches of the last fetch, each with the offset after it."""
         self._records: list[Record] = []
+        """They are from the batch that ends before `_stop`."""
         self._stop = 0
 
     def read(self, span: JobSpan) -> Iterator[tuple[list[Record], int]]:

@@ -1,4 +1,4 @@
-"""The two requests about single jobs of a share group. Both go to its coordinator, and raise ClientError."""
+"""Sends job queries and job actions to the coordinator of a share group. Everything here raises ClientError."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ _UNSUPPORTED = "this cluster cannot list or change single jobs; that needs Chron
 
 
 class Targets(NamedTuple):
-    """Jobs of one partition for an action. The id keeps it from a topic that was created again."""
+    """Targets are the jobs of one partition that an action is for."""
 
     topic: str
     topic_id: bytes
+    """It keeps the action from a topic that was created again."""
     partition: int
     offsets: list[range]
 
@@ -79,7 +80,7 @@ def _send_portion(client: Client, group: str, action: JobAction | LetterAction, 
 
 
 def portions(offsets: Iterable[range], size: int) -> Iterator[list[range]]:
-    """Divide them into portions of at most `size` offsets."""
+    """Divide the offsets into portions of at most `size`."""
     part: list[range] = []
     room = size
     for span in offsets:

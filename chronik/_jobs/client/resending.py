@@ -28,14 +28,13 @@ CODECS = (Codec.NONE, Codec.GZIP, Codec.ZSTD)
 
 @dataclass
 class Resent:
-    """`missing`: letters without a copy whose record is deleted, and those from a partition that the group does not read.
-
-    `last_place`: topic, partition and offset of the last copy.
-    """
+    """It collects the result of a resend."""
 
     count: int = 0
     missing: list[Origin] = field(default_factory=list)
+    """These letters were left out: their job's record is deleted, or the group does not read its partition."""
     last_place: tuple[str, int, int] | None = None
+    """The last copy has this topic, partition and offset."""
 
 
 class Resender:
@@ -59,7 +58,7 @@ class Resender:
         self._stack.close()
 
     def send(self, letters: Iterable[Record], source: tuple[bytes, int] | None = None, edited: Record | None = None) -> list[int]:
-        """Return the offsets of the letters whose jobs are written. `source`: their topic id and partition, if the copies get tickets."""
+        """Return the offsets of the letters whose jobs are written. With `source`, their topic id and partition, copies get deduplication ids."""
         now_ms = round(1000 * time.time())
         copies: dict[TopicPartition, dict[object, Record]] = {}
         sent = []

@@ -29,7 +29,7 @@ from chronik._kafka.records.reader import Record
 
 
 class Place(NamedTuple):
-    """The place of a record. Jobs are listed in the order of their places."""
+    """A place names a record. Jobs are listed in the order of their places."""
 
     topic: str
     partition: int
@@ -38,7 +38,7 @@ class Place(NamedTuple):
 
 @dataclass(frozen=True)
 class Selection:
-    """The jobs that are wanted. None matches everything. `exception`: a type as `JobList.counts` names it."""
+    """A selection says which jobs are wanted. None matches everything."""
 
     states: frozenset[JobState] = frozenset(JobState)
     topic: str | None = None
@@ -46,16 +46,19 @@ class Selection:
     offset: int | None = None
     key: bytes | None = None
     exception: str | None = None
+    """It is a type, as `JobList.counts` names it."""
 
 
 @dataclass(frozen=True)
 class ListedJob:
-    """One unfinished job. `span` has its state. `blocked_by`: the offset of the job that holds its key."""
+    """A listed job is one unfinished job with its record."""
 
     place: Place
     record: Record
     span: JobSpan
+    """It has the job's state."""
     blocked_by: int | None = None
+    """The job at this offset holds its key."""
 
     @property
     def attempt(self) -> int:
@@ -65,10 +68,11 @@ class ListedJob:
 
 
 class Page(NamedTuple):
-    """`following`: where the next page begins, None after the last."""
+    """It is one page of a `JobList`."""
 
     jobs: list[ListedJob]
     following: Place | None
+    """The next page begins here. It is None after the last."""
 
 
 BEGINNING = Place("", 0, 0)
@@ -94,13 +98,11 @@ def fill_page(
 
 
 class JobList:
-    """The jobs of a group that match a selection. Raises ClientError.
-
-    `hidden_topics`: those that were left out so far, because the user may not read them.
-    """
+    """Finds the unfinished jobs of a group that match a selection. Raises ClientError."""
 
     def __init__(self, client: Client, group: str, selection: Selection) -> None:
         self.hidden_topics: set[str] = set()
+        """These were left out so far, because the user may not read them."""
         self._client = client
         self._group = group
         self._selection = selection

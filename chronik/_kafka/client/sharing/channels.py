@@ -18,40 +18,39 @@ from chronik._kafka.client.errors import ClientError, NetworkError
 from chronik._kafka.protocol.message import Message
 
 VERSION = 2
-"""Of ShareFetch and ShareAcknowledge: the first that renews locks."""
+"""ShareFetch and ShareAcknowledge can renew locks from this version on."""
 CHANNELS_MAX = 100
-"""On one connection. A broker stops reading it at 1,000 open requests."""
+"""One connection has at most so many. A broker stops reading it at 1,000 open requests."""
 
 
 class Channel:
-    """One session's part of a connection. It calls `wake` when it becomes ready, gets a response or fails.
+    """A channel is one session's part of a connection. It calls `wake` when it becomes ready, gets a response or fails."""
 
-    `responses`: each with the number that `send` has returned. `error`: why the connection has ended.
-    """
-
-    def __init__(self, carrier: Carrier, wake: Callable[[], None]) -> None:
+    def __init__(self, connection: SharedConnection, wake: Callable[[], None]) -> None:
         self.wake = wake
         self.responses: deque[tuple[int, Message]] = deque()
+        """Each comes with the number that `send` has returned."""
         self.error: Exception | None = None
-        self.carrier = carrier
-        carrier.channels.append(self)
+        """The connection has ended with it."""
+        self.connection = connection
+        connection.channels.append(self)
 
     @property
     def is_ready(self) -> bool:
-        return self.carrier.is_ready
+        return self.connection.is_ready
 
     def send(self, request: Message, response: type[Message]) -> int:
         """Raises what `Connection` raises."""
-        return self.carrier.send(self, request, response)
+        return self.connection.send(self, request, response)
 
     def close(self) -> None:
-        self.carrier.channels.remove(self)
-        if not self.carrier.channels:
-            self.carrier.close()
+        self.connection.channels.remove(self)
+        if not self.connection.channels:
+            self.connection.close()
 
 
-class Carrier:
-    """One connection to a leader, from its opening in the background until it fails or has no channel left."""
+class SharedConnection:
+    """Carries the channels to one leader. It opens in the background, and lasts until it fails or has no channel left."""
 
     def __init__(self, node: int, background: BackgroundClient, selector: selectors.BaseSelector) -> None:
         self.node = node
@@ -133,35 +132,35 @@ def _connect(node: int, client: Client) -> Connection:
 
 
 class Channels:
-    """The connections of one loop to all leaders. The loop calls the data of each readable key of `selector`, and `step` after a wakeup."""
+    """Holds one loop's connections to all leaders. The loop calls the data of each readable key of `selector`, and `step` after a wakeup."""
 
     def __init__(self, pattern: Client, selector: selectors.BaseSelector, wakeup: Wakeup) -> None:
         self._pattern = pattern
         self._selector = selector
         self._wakeup = wakeup
-        self._carriers: list[Carrier] = []
+        self._connections: list[SharedConnection] = []
 
     def open(self, node: int, wake: Callable[[], None]) -> Channel:
-        usable = (one for one in self._carriers if one.node == node and not one.is_closed and len(one.channels) < one.room)
+        usable = (one for one in self._connections if one.node == node and not one.is_closed and len(one.channels) < one.room)
         return Channel(next(usable, None) or self._add(node), wake)
 
-    def _add(self, node: int) -> Carrier:
-        carrier = Carrier(node, BackgroundClient(self._pattern.another(), self._wakeup), self._selector)
-        self._carriers = [*(one for one in self._carriers if not one.is_closed), carrier]
-        return carrier
+    def _add(self, node: int) -> SharedConnection:
+        connection = SharedConnection(node, BackgroundClient(self._pattern.another(), self._wakeup), self._selector)
+        self._connections = [*(one for one in self._connections if not one.is_closed), connection]
+        return connection
 
     def step(self) -> None:
-        for carrier in self._carriers:
-            carrier.background.collect()
-            while len(carrier.channels) > carrier.room:  # its leader has turned out to keep the order
-                channel = carrier.channels.pop()
-                channel.carrier = self._add(carrier.node)
-                channel.carrier.channels.append(channel)
+        for connection in self._connections:
+            connection.background.collect()
+            while len(connection.channels) > connection.room:  # its leader has turned out to keep the order
+                channel = connection.channels.pop()
+                channel.connection = self._add(connection.node)
+                channel.connection.channels.append(channel)
 
     def descriptors(self) -> list[int]:
-        """Of the connections whose end gives the locks back."""
-        return [one.connection.fileno() for one in self._carriers if one.connection is not None]
+        """Return those of the connections whose end gives the locks back."""
+        return [one.connection.fileno() for one in self._connections if one.connection is not None]
 
     def close(self) -> None:
-        for carrier in self._carriers:
-            carrier.close()
+        for connection in self._connections:
+            connection.close()

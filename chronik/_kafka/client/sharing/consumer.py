@@ -1,4 +1,4 @@
-"""A member of a share group for workers that prefetch, and whose jobs can take hours (docs/adr/0112).
+"""Takes part in a share group for workers that prefetch, and whose jobs can take hours (docs/adr/0112).
 
 The thread of a `ShareLoop` renews the locks, also under gevent, so they last while a job blocks everything else.
 Any thread may call the methods.
@@ -16,7 +16,7 @@ from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing.holdings import Holdings, Job
-from chronik._kafka.client.sharing.loop import Seat, Shared, native
+from chronik._kafka.client.sharing.loop import Registration, Shared, native
 from chronik._kafka.client.sharing.membership import Prepare
 from chronik._kafka.client.sharing.pump import SharePump
 from chronik._kafka.sharing import DELAY_MS_MAX, CallRules, Verdict, shortened
@@ -25,14 +25,14 @@ ERROR_GAP_S = 6.0
 """The consumer tries again much sooner. So an error that is not repeated in this time has ended."""
 BEGIN_S = 1.0
 CLOSE_S = 10.0
-"""How long `close` tries to deliver the last verdicts."""
+"""`close` tries for so long to deliver the last verdicts."""
 
 
 class ShareConsumer:
-    """A member of a share group that hands out jobs, and keeps their locks until they are settled.
+    """A share consumer is a member of a share group. It hands out jobs, and keeps their locks until they are settled.
 
     `on_jobs` is called on any thread when `take` may have a job. `client` is only a pattern for the clients of the loop.
-    `errors` has those after which the consumer tries again. `failure`: why its pump has crashed. `member`: a unique id.
+    `member` must be a unique id.
 
     The lock is reentrant, because a signal handler may stop the consumer. Nobody waits for anything while holding it.
     """
@@ -41,27 +41,39 @@ class ShareConsumer:
         self, client: Client, group: str, prepare: Prepare, on_jobs: Callable[[], None], log: logging.Logger, member: str | None = None
     ) -> None:
         self.errors = Backoff(ERROR_GAP_S)
+        """It tries again after these."""
         self._on_jobs = on_jobs
         self._holdings = Holdings()
         self._lock = native("RLock")()
         self.failure: ConnectionError | None = None
+        """Its pump has crashed with it."""
         self._awaited: dict[Job, Any] = {}  # a native lock for each caller of `begin`
         self._running = native("allocate_lock")()
         self._running.acquire()
 
         def make_pump(shared: Shared) -> SharePump:
             return SharePump(
-                shared, group, member or str(uuid4()), prepare, self._holdings, self._lock, self._seat, on_jobs, self._notice_sent, log, self.errors
+                shared,
+                group,
+                member or str(uuid4()),
+                prepare,
+                self._holdings,
+                self._lock,
+                self._registration,
+                on_jobs,
+                self._notice_sent,
+                log,
+                self.errors,
             )
 
-        self._seat = Seat(make_pump, self._notice_end)
-        self._seat.join(client)
+        self._registration = Registration(make_pump, self._notice_end)
+        self._registration.join(client)
 
     def subscribe(self, topics: Iterable[str]) -> None:
         """Jobs that were taken stay locked, also if their topic is left out."""
         with self._lock:
             self._holdings.subscribe(frozenset(topics), monotonic())
-        self._seat.set()
+        self._registration.set()
 
     def limit(self, prefetch: int) -> None:
         """Hold at most so many jobs that are not settled."""
@@ -69,7 +81,7 @@ class ShareConsumer:
             return
         with self._lock:
             self._holdings.prefetch = prefetch
-        self._seat.set()
+        self._registration.set()
         self._maybe_offer()
 
     def count_calls(self, last_attempt: int, timeout_ms: int) -> None:
@@ -88,7 +100,7 @@ class ShareConsumer:
             self._holdings.set_aside(job)
             if counts:
                 self._holdings.begin(job, monotonic())
-        self._seat.set()
+        self._registration.set()
         self._maybe_offer()
 
     @property
@@ -103,7 +115,7 @@ class ShareConsumer:
             was_away = self._holdings.is_owner_away
             job = self._holdings.take()
         if was_away:
-            self._seat.set()
+            self._registration.set()
         return job
 
     def begin(self, job: Job) -> None:
@@ -117,7 +129,7 @@ class ShareConsumer:
             if not self._holdings.is_due(job):
                 return
             self._awaited[job] = sent
-        self._seat.set()
+        self._registration.set()
         sent.acquire(timeout=BEGIN_S)
         with self._lock:
             self._awaited.pop(job, None)
@@ -137,7 +149,7 @@ class ShareConsumer:
         with self._lock:
             is_news = self._holdings.settle(job, verdict, monotonic())
         if is_news:
-            self._seat.set()
+            self._registration.set()
         self._maybe_offer()
 
     def close(self) -> None:
@@ -145,7 +157,7 @@ class ShareConsumer:
         with self._lock:
             self._holdings.subscribe(frozenset(), monotonic())
             self._holdings.close_at_s = monotonic() + CLOSE_S
-        self._seat.set()
+        self._registration.set()
         self._running.acquire(timeout=2 * CLOSE_S)
 
     def _maybe_offer(self) -> None:

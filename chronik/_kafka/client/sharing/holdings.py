@@ -1,4 +1,4 @@
-"""The records that one member of a share group holds, and what their leaders have yet to hear about them. Pure; times are in seconds."""
+"""Keeps the jobs that one member of a share group holds, and the verdicts that it has yet to send. It does no I/O; times are in seconds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from chronik._kafka.sharing import NO_DELAY, CallRules, Ending, Verdict
 GATHER_S = 0.025
 """An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
 URGENT_GATHER_S = 0.002
-"""The same for urgent jobs. The first after their arrival never waits, so that only commits limit the rate of one key."""
+"""Urgent jobs use this time instead. The first after their arrival never waits, so that only commits limit the rate of one key."""
 SURPLUS_S = 2.0
 """A record that the owner has not taken after this time goes back, for other members."""
 SUSPECT_DELIVERY = 4
@@ -25,7 +25,7 @@ SUSPECT_DELAY_MS = 2_000
 
 
 class TopicIdPartition(NamedTuple):
-    """A partition. A topic that is created again has another id."""
+    """It names a partition. A topic that is created again has another id."""
 
     topic: str
     topic_id: bytes
@@ -34,24 +34,25 @@ class TopicIdPartition(NamedTuple):
 
 @dataclass(eq=False, slots=True)
 class Job:
-    """A delivered record. `verdict`: what the leader hears next, with `reason`, `delay_ms` and `is_postponed`.
-
-    `is_doubtful`: it was in a refused request, and is now sent alone. `is_repeated`: its final verdict may have arrived before.
-    `is_urgent`: its group keeps the order of keys, and the leader needs its verdict to go on. `ending`: an `Ending`.
-    """
+    """A job is a record that the leader has delivered to this member."""
 
     source: TopicIdPartition
     record: Record
     delivery: int
     arrived_s: float
     verdict: Verdict = Verdict.RENEW
+    """The leader hears it next, with `reason`, `delay_ms` and `is_postponed`."""
     is_doubtful: bool = False
+    """It was in a refused request, and is now sent alone."""
     is_repeated: bool = False
+    """Its final verdict may have arrived before."""
     is_urgent: bool = False
+    """Its group keeps the order of keys, and the leader needs its verdict to go on."""
     reason: str = ""
     delay_ms: int = NO_DELAY
     is_postponed: bool = False
     ending: int = Ending.UNKNOWN
+    """Its last delivery has had this `Ending`."""
 
     @property
     def needs_begin(self) -> bool:
@@ -66,12 +67,9 @@ class Job:
 
 
 class Holdings:
-    """The records that one member has acquired, and their verdicts.
+    """Tracks the jobs that one member has acquired, and their verdicts.
 
-    `_locked`: all jobs until their leader has confirmed a final verdict. `_taken`: those that the owner has and has not settled.
-
-    `_fresh`, `_suspects`: those that the owner has not taken. `_due`: those whose verdict is to be sent, at the time in `due_at`.
-    A suspect may have crashed its process. They are taken one at a time, so that none uses up the attempts of another.
+    A suspect is a job that may have crashed its process. Suspects are taken one at a time, so that none uses up the attempts of another.
     """
 
     def __init__(self) -> None:
@@ -82,10 +80,14 @@ class Holdings:
         self.topics: frozenset[str] = frozenset()
         self.due_at: dict[TopicIdPartition, float] = {}
         self._due: dict[TopicIdPartition, dict[Job, None]] = {}
+        """The verdicts of these jobs are to be sent, at the time in `due_at`."""
         self._locked: dict[tuple[TopicIdPartition, int], Job] = {}
+        """It has each job until the leader has confirmed a final verdict."""
         self._fresh: deque[Job] = deque()
+        """The owner has not taken these yet, nor the `_suspects`."""
         self._suspects: deque[Job] = deque()
         self._taken: set[Job] = set()
+        """The owner has taken these, and has not settled them."""
         self._last_suspect: Job | None = None
         self._is_owner_away = False
         self._gathers_until_s = 0.0
@@ -98,7 +100,7 @@ class Holdings:
         self._release([job for job in (*self._fresh, *self._suspects) if job.source.topic not in topics], now_s)
 
     def take(self) -> Job | None:
-        """The next job, unless the owner has `prefetch` of them."""
+        """Return the next job, unless the owner has `prefetch` of them."""
         self._is_owner_away = False
         if len(self._taken) >= self.prefetch:
             return None

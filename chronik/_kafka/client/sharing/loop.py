@@ -1,4 +1,4 @@
-"""The one thread that does the I/O of all share consumers of a process and cluster (docs/adr/0137).
+"""Runs the one thread that does the I/O of all share consumers of a process and cluster (docs/adr/0137).
 
 It is a thread of the operating system, also under gevent, and opens all its sockets itself. It ends with its last consumer.
 """
@@ -28,22 +28,23 @@ HEARTBEATS_AT_ONCE = 3
 
 
 def native(name: str) -> Any:
-    """A function of `_thread` as it was before gevent replaced it."""
+    """Return a function of `_thread` as it was before gevent replaced it."""
     monkey = sys.modules.get("gevent.monkey")
     return getattr(_thread, name) if monkey is None else monkey.get_original("_thread", name)
 
 
 class Shared(NamedTuple):
-    """The ways to the cluster that all pumps of a loop use. `finding` is apart, because a new leader must be found within seconds."""
+    """All pumps of a loop reach the cluster through these."""
 
     cache: MetadataCache
     channels: Channels
-    finding: ClientPool
-    beating: ClientPool
+    metadata_pool: ClientPool
+    """It is apart from the heartbeats, because a new leader must be found within seconds."""
+    heartbeat_pool: ClientPool
 
 
 class Pump(Protocol):
-    """The work of a loop for one consumer."""
+    """A pump does the work of a loop for one consumer."""
 
     def step(self, now_s: float) -> float | None:
         """Do what is due, without waiting. Returns when to step again, or None at the end."""
@@ -52,8 +53,11 @@ class Pump(Protocol):
         """Let go of all that is shared, also after a step has raised."""
 
 
-class Seat:
-    """The place of one consumer in a loop. The loop's thread calls `make_pump`, and in the end `on_end`, with the exception if there was one."""
+class Registration:
+    """Connects one consumer with a loop.
+
+    The loop's thread calls `make_pump`, and in the end `on_end`, with the exception if there was one.
+    """
 
     def __init__(self, make_pump: Callable[[Shared], Pump], on_end: Callable[[Exception | None], None]) -> None:
         self.on_end = on_end
@@ -71,17 +75,17 @@ class Seat:
             if key not in registry.loops:
                 registry.loops[key] = ShareLoop(client, registry.lock, partial(registry.loops.pop, key))
             self._loop = registry.loops[key]
-            self._loop.seats += (self,)
+            self._loop.registrations += (self,)
         self.set()
 
     def set(self) -> None:
-        """Let the pump step soon. For any thread."""
+        """Let the pump step soon. Any thread may call it."""
         self.is_woken = True
         if self._loop is not None:
             self._loop.wake()
 
     def mark(self) -> None:
-        """The same for the loop's own thread, without a system call."""
+        """Do the same on the loop's own thread, without a system call."""
         self.is_woken = True
 
     def step(self, shared: Shared) -> bool:
@@ -101,13 +105,11 @@ class Seat:
 
 
 class ShareLoop:
-    """Steps the pumps that are woken or due. An exception of one ends only that one.
-
-    `seats` is replaced under `lock`, which the creator holds until it has added the first. `retire` lets no further seat find the loop.
-    """
+    """Steps the pumps that are woken or due. An exception of one ends only that one. `retire` lets no further consumer find the loop."""
 
     def __init__(self, client: Client, lock: Any, retire: Callable[[], object]) -> None:
-        self.seats: tuple[Seat, ...] = ()
+        self.registrations: tuple[Registration, ...] = ()
+        """It is replaced under `lock`, which the creator holds until it has added the first."""
         self._client = client
         self._lock = lock
         self._retire = retire
@@ -121,7 +123,7 @@ class ShareLoop:
             self._wakeup.set()
 
     def abandon(self) -> None:
-        """For the child of a fork, which has no thread. Its copies of the sockets would keep the locks of a killed parent."""
+        """Let go in the child of a fork, which has no thread. Its copies of the sockets would keep the locks of a killed parent."""
         descriptors = [] if self._channels is None else self._channels.descriptors()
         with open(os.devnull, "rb") as nothing:
             for descriptor in descriptors:
@@ -130,57 +132,57 @@ class ShareLoop:
 
     def _run(self) -> None:
         with self._lock:
-            pass  # now it has its first seat
+            pass  # now it has its first registration
         try:
             with ExitStack() as stack:
                 selector = stack.enter_context(selectors.DefaultSelector())
                 shared = self._open(stack, selector)
-                while self.seats:
+                while self.registrations:
                     self._turn(shared, selector)
         except Exception as error:  # noqa: BLE001 - each consumer raises it
-            while self.seats:
-                self._end(self.seats[0], error)
+            while self.registrations:
+                self._end(self.registrations[0], error)
 
     def _open(self, stack: ExitStack, selector: selectors.BaseSelector) -> Shared:
         self._wakeup = stack.enter_context(closing(Wakeup()))
         selector.register(self._wakeup, selectors.EVENT_READ, partial(self._wakeup.wait, 0))
         self._channels = stack.enter_context(closing(Channels(self._client, selector, self._wakeup)))
-        finding = stack.enter_context(closing(ClientPool(self._client, 1)))
-        beating = stack.enter_context(closing(ClientPool(self._client, HEARTBEATS_AT_ONCE)))
-        return Shared(self._client.cache, self._channels, finding, beating)
+        metadata_pool = stack.enter_context(closing(ClientPool(self._client, 1)))
+        heartbeat_pool = stack.enter_context(closing(ClientPool(self._client, HEARTBEATS_AT_ONCE)))
+        return Shared(self._client.cache, self._channels, metadata_pool, heartbeat_pool)
 
     def _turn(self, shared: Shared, selector: selectors.BaseSelector) -> None:
         """Wait for a response, a wakeup or a time, and then step those whom it concerns."""
         now_s = monotonic()
-        due_s = min([0.0 if seat.is_woken else seat.due_s for seat in self.seats])
-        due_s = min(due_s, shared.finding.step(now_s), shared.beating.step(now_s))
+        due_s = min([0.0 if registration.is_woken else registration.due_s for registration in self.registrations])
+        due_s = min(due_s, shared.metadata_pool.step(now_s), shared.heartbeat_pool.step(now_s))
         for key, _ in selector.select(max(due_s - monotonic(), 0)):
             key.data()
         shared.channels.step()
         now_s = monotonic()
-        for seat in self.seats:
-            if seat.is_woken or seat.due_s <= now_s:
-                self._step(seat, shared)
+        for registration in self.registrations:
+            if registration.is_woken or registration.due_s <= now_s:
+                self._step(registration, shared)
 
-    def _step(self, seat: Seat, shared: Shared) -> None:
+    def _step(self, registration: Registration, shared: Shared) -> None:
         try:
-            goes_on = seat.step(shared)
+            goes_on = registration.step(shared)
         except Exception as error:  # noqa: BLE001 - its consumer raises it
-            self._end(seat, error)
+            self._end(registration, error)
             return
         if not goes_on:
-            self._end(seat, None)
+            self._end(registration, None)
 
-    def _end(self, seat: Seat, error: Exception | None) -> None:
+    def _end(self, registration: Registration, error: Exception | None) -> None:
         with self._lock:
-            self.seats = tuple(one for one in self.seats if one is not seat)
-            if not self.seats:
+            self.registrations = tuple(one for one in self.registrations if one is not registration)
+            if not self.registrations:
                 self._retire()
-        seat.on_end(error)
+        registration.on_end(error)
 
 
 class _Registry:
-    """The running loops of one process."""
+    """Holds the running loops of one process."""
 
     def __init__(self) -> None:
         self.lock = native("RLock")()

@@ -34,24 +34,27 @@ class Leader(NamedTuple):
 
 
 class ShareMembership:
-    """`leaders`: the last known one of each partition. `readable`: ids of the topics that may be fetched. `changes` grows when either changes."""
+    """Sends the heartbeats of one member, and follows the leaders of its partitions."""
 
     def __init__(
         self, shared: Shared, group: str, member: str, prepare: Prepare, wake: Callable[[], None], report: Callable[[Exception], None]
     ) -> None:
         self.leaders: dict[TopicIdPartition, Leader] = {}
+        """It has the last known leader of each partition."""
         self.readable: frozenset[bytes] = frozenset()
+        """The topics with these ids may be fetched."""
         self.changes = 0
+        """It grows when `leaders` or `readable` changes."""
         self._cache = shared.cache
         self._group = group
         self._member = member
         self._prepare = prepare
         self._report = report
-        self._finding = BackgroundJobs(shared.finding.submit, wake)
-        self._beating = BackgroundJobs(shared.beating.submit, wake)
+        self._metadata_requests = BackgroundJobs(shared.metadata_pool.submit, wake)
+        self._heartbeats = BackgroundJobs(shared.heartbeat_pool.submit, wake)
         self._topics: frozenset[str] = frozenset()
         self._ids: dict[str, bytes | None] = {}
-        self._epoch = JOIN  # it belongs to the job of `_beating`, while there is one
+        self._epoch = JOIN  # it belongs to the job of `_heartbeats`, while there is one
         self._is_leaving = False
         self._find_at_s = 0.0
         self._beat_at_s = 0.0
@@ -67,27 +70,27 @@ class ShareMembership:
 
     @property
     def _find_due_s(self) -> float:
-        return max(self._find_at_s, self._finding.free_at_s)
+        return max(self._find_at_s, self._metadata_requests.free_at_s)
 
     @property
     def _beat_due_s(self) -> float:
-        is_cluster_away = isinstance(self._finding.backoff.error, NoBrokerError)
-        return inf if is_cluster_away else max(self._beat_at_s, self._beating.free_at_s)
+        is_cluster_away = isinstance(self._metadata_requests.backoff.error, NoBrokerError)
+        return inf if is_cluster_away else max(self._beat_at_s, self._heartbeats.free_at_s)
 
     def step(self, topics: frozenset[str], now_s: float) -> None:
-        """`topics`: the subscription."""
-        self._finding.collect()
-        self._beating.collect()
+        """Start the requests that are due. `topics` is the subscription."""
+        self._metadata_requests.collect()
+        self._heartbeats.collect()
         if topics != self._topics:
             self._topics = topics
             self._find_at_s = 0.0
         if now_s >= self._find_due_s:
             self._find_at_s = now_s + REFRESH_S
             names = topics | {source.topic for source in self.leaders}
-            self._finding.start(partial(Client.snapshot, names=names), partial(self._found, topics), self._not_found)
+            self._metadata_requests.start(partial(Client.snapshot, names=names), partial(self._found, topics), self._not_found)
         if now_s >= self._beat_due_s:
             self._beat_at_s = now_s + REFRESH_S
-            self._beating.start(partial(self._beat, self._ids), partial(self._beaten, self._ids), self._not_beaten)
+            self._heartbeats.start(partial(self._beat, self._ids), partial(self._beaten, self._ids), self._not_beaten)
 
     # Leaders
 
@@ -130,7 +133,7 @@ class ShareMembership:
         """Returns the error of the heartbeat, and raises that of the preparation."""
         if ids:
             self._prepare(client, ids)
-        is_backing_off = self._beating.backoff.lasting(monotonic()) is not None
+        is_backing_off = self._heartbeats.backoff.lasting(monotonic()) is not None
         send = client.attempt if is_backing_off else client.retry
         try:
             send(partial(self._heartbeat, client, sorted(ids)))
@@ -156,7 +159,7 @@ class ShareMembership:
         self.changes += readable != self.readable
         self.readable = readable
         if error is not None:
-            self._beating.backoff.fail(error, monotonic())
+            self._heartbeats.backoff.fail(error, monotonic())
             self._not_beaten(error)
 
     def _not_beaten(self, error: Exception) -> None:
@@ -165,14 +168,14 @@ class ShareMembership:
 
     def leave(self) -> bool:
         """Call it in place of `step`, until it returns True. If the request fails, the coordinator removes the member after its session timeout."""
-        self._finding.withdraw()
+        self._metadata_requests.withdraw()
         if self._is_leaving:
-            self._beating.collect()
-            return self._beating.free_at_s < inf
-        if not self._beating.withdraw():
+            self._heartbeats.collect()
+            return self._heartbeats.free_at_s < inf
+        if not self._heartbeats.withdraw():
             return False
         if self._epoch == JOIN:
             return True
         self._is_leaving = True
-        self._beating.start(partial(self._heartbeat, topics=[]), lambda _: None, lambda _: None)
+        self._heartbeats.start(partial(self._heartbeat, topics=[]), lambda _: None, lambda _: None)
         return False

@@ -1,4 +1,4 @@
-"""The background work of a share consumer: fetches records, sends verdicts, renews locks, and follows the leaders.
+"""Does the background work of a share consumer: it fetches records, sends verdicts, renews locks, and follows the leaders.
 
 A `ShareLoop` steps it. It touches the holdings only under their lock. No failure of a broker ends it: it reports the error and tries again.
 """
@@ -15,33 +15,35 @@ from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableE
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing.channels import Channel
 from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
-from chronik._kafka.client.sharing.loop import Seat, Shared
+from chronik._kafka.client.sharing.loop import Registration, Shared
 from chronik._kafka.client.sharing.membership import Prepare, ShareMembership
 from chronik._kafka.client.sharing.session import Acknowledgement, Outcome, ShareSession
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import RECLAIM_MS, Verdict
 
 RENEW_S = RECLAIM_MS / 4000
-"""Far more often than locks expire: a renewal also finds out that the leader has changed, in time to reclaim the locks."""
+"""Locks are renewed far more often than they expire: a renewal also finds out that the leader has changed, in time to reclaim them."""
 DOUBT_S, SILENCE_S = 1.5, 30.0
 """Without a response for so long, the member looks for another leader, and then gives the connection up."""
 
 
 class _Link:
-    """The way to one leader. `sources`: the partitions of interest that it leads. `fetched`: those of them that are subscribed."""
+    """A link is the member's way to one leader."""
 
     def __init__(self) -> None:
         self.channel: Channel | None = None
         self.backoff = Backoff()  # a connection alone is no success: a load balancer accepts it, too
         self.session: ShareSession | None = None
         self.sources: frozenset[TopicIdPartition] = frozenset()
+        """The leader has these partitions of interest."""
         self.fetched: frozenset[TopicIdPartition] = frozenset()
+        """These of them are subscribed."""
 
 
 class SharePump:
-    """The requests of one share consumer.
+    """Sends the requests of one share consumer.
 
-    `seat` wakes it. It calls `on_jobs` when the owner should call `take`, and `on_sent` when verdicts have been sent.
+    `registration` wakes it. It calls `on_jobs` when the owner should call `take`, and `on_sent` when verdicts have been sent.
     """
 
     def __init__(
@@ -52,7 +54,7 @@ class SharePump:
         prepare: Prepare,
         holdings: Holdings,
         lock: AbstractContextManager[object],
-        seat: Seat,
+        registration: Registration,
         on_jobs: Callable[[], None],
         on_sent: Callable[[], None],
         log: logging.Logger,
@@ -63,12 +65,12 @@ class SharePump:
         self._member = member
         self._holdings = holdings
         self._lock = lock
-        self._seat = seat
+        self._registration = registration
         self._on_jobs = on_jobs
         self._on_sent = on_sent
         self._log = log
         self._errors = errors
-        self._membership = ShareMembership(shared, group, member, prepare, seat.set, self._report)
+        self._membership = ShareMembership(shared, group, member, prepare, registration.set, self._report)
         self._links: dict[int, _Link] = {}
         self._planned: tuple[int, frozenset[str]] | None = None
         self._renew_at_s = 0.0
@@ -119,7 +121,7 @@ class SharePump:
         for link in self._links.values():
             silence_s = 0.0 if link.session is None else link.session.silence_s(now_s)
             if link.channel is not None and silence_s > SILENCE_S:
-                link.channel.carrier.fail(UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
+                link.channel.connection.fail(UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
             elif silence_s > DOUBT_S:
                 self._membership.refresh_leaders()
 
@@ -175,7 +177,7 @@ class SharePump:
         if now_s < link.backoff.retry_at_s:
             return link.backoff.retry_at_s
         if link.channel is None:
-            link.channel = self._channels.open(node, self._seat.mark)
+            link.channel = self._channels.open(node, self._registration.mark)
         if not link.channel.is_ready:
             return inf
         if link.session is None:
@@ -224,7 +226,7 @@ class SharePump:
         return Verdict.RENEW if job.verdict == Verdict.BEGIN and not self._knows_begin else job.verdict
 
     def _portion(self, link: _Link, session: ShareSession) -> int:
-        """How many records to ask for. Leaders that have records share the room, and the others are asked for one."""
+        """Return how many records to ask for. Leaders that have records share the room, and the others are asked for one."""
         room = self._holdings.room
         if room <= 0 or session.is_fetching or not link.fetched:
             return 0
@@ -303,7 +305,7 @@ class SharePump:
 
 
 def _remedy(error: Exception) -> str:
-    """For what an operator may have deleted."""
+    """Return advice about what an operator may have deleted."""
     code = error.code if isinstance(error, RefusedError) else None
     if code in (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.GROUP_AUTHORIZATION_FAILED):
         return ". `chronik acl add` grants rights"

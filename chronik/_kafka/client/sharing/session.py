@@ -1,4 +1,4 @@
-"""A share session with one leader. Requests are pipelined, so that acknowledgements pass a fetch that waits for records."""
+"""Keeps a share session with one leader. Requests are pipelined, so that acknowledgements pass a fetch that waits for records."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Acknowledgement = tuple[Job, Verdict]
 
 
 class Outcome(NamedTuple):
-    """Of the acknowledgements of one partition. They succeed or fail together."""
+    """The acknowledgements of one partition have one outcome: they succeed or fail together."""
 
     acks: list[Acknowledgement]
     error: RefusedError | None
@@ -45,17 +45,16 @@ class _Sent(NamedTuple):
 
 
 class ShareSession:
-    """All methods raise what `Connection` raises; the session is then unusable.
-
-    `is_fetching`: a request for records is on its way. `is_idle`: the last one has brought none.
-    `fetch_at_s`: when the next one should go, or 0 if it has no head start to wait for.
-    """
+    """Sends fetches and verdicts on one channel. All methods raise what `Connection` raises; the session is then unusable."""
 
     def __init__(self, channel: Channel, group: str, member: str, calls: CallRules) -> None:
         self._channel = channel
         self.is_fetching = False
+        """A request for records is on its way."""
         self.is_idle = False
+        """The last one has brought none."""
         self.fetch_at_s = 0.0
+        """The next one should go at this time. It is 0 if there is no head start to wait for."""
         self._group = group
         self._member = member
         self._calls = calls
@@ -66,7 +65,7 @@ class ShareSession:
         self.fetch(frozenset(), 0, [])  # the request that opens a session may not acknowledge
 
     def silence_s(self, now_s: float) -> float:
-        """For how long the oldest request has had no response."""
+        """Return for how long the oldest request has had no response."""
         return now_s - next(iter(self._sent.values())).at_s if self._sent else 0.0
 
     # Requests
