@@ -8,10 +8,10 @@ from functools import partial
 from chronik._celery import log
 from chronik._celery.settings import Names, warn_once
 from chronik._jobs.client import provisioning
-from chronik._jobs.client.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
-from chronik._jobs.client.provisioning import DEAD_LETTERS, MESSAGE_BYTES_MAX, UNREAD, request_topic
+from chronik._jobs.client.group_setup import COPIES_RECORD, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
+from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, DEAD_LETTERS, MESSAGE_BYTES_MAX, UNREAD, request_topic
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
+from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError, ignoring
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 
@@ -41,12 +41,10 @@ def create_topic(names: Names, client: Client, name: str) -> None:
     if name in special:
         request_topic(client, name, MESSAGES_PARTITIONS if name == names.messages else 1, special[name])
         return
-    try:
+    with ignoring(ErrorCode.INVALID_CONFIG):
         request_topic(client, name, 1, _QUEUE | {"share.group.id": names.group})
-    except RefusedError as error:
-        if error.code != ErrorCode.INVALID_CONFIG:
-            raise
-        request_topic(client, name, 1, _QUEUE)
+        return
+    request_topic(client, name, 1, _QUEUE)
 
 
 def ensure_group(client: Client, names: Names) -> None:

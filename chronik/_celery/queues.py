@@ -21,7 +21,7 @@ from chronik._kafka.client.administration import partitions, share_groups, topic
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.client.errors import ignoring
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 
@@ -211,12 +211,9 @@ class QueueMethods:
     def _count_tasks(self, client: Client, topic: str, ends: Mapping[TopicPartition, int], only_due: bool) -> int:
         if not ends:
             return 0
-        try:
+        positions = {}
+        with ignoring(ErrorCode.GROUP_ID_NOT_FOUND):
             positions = share_groups.positions(client, self.link.settings.names.group)
-        except RefusedError as error:
-            if error.code != ErrorCode.GROUP_ID_NOT_FOUND:
-                raise
-            positions = {}
         starts = _offsets(client, topic, EARLIEST) if ends.keys() - positions.keys() else {}
         counts = {tp: one.due if only_due and one.due is not None else one.lag or 0 for tp, one in positions.items()}
         return sum(counts[tp] if tp in counts else end - starts[tp] for tp, end in ends.items())

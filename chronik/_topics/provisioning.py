@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import NamedTuple
 
-from chronik._jobs.client.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
-from chronik._jobs.client.provisioning import UNREAD, request_topic
+from chronik._jobs.client.group_setup import COPIES_RECORD, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
+from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, UNREAD, request_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
 from chronik._topics.limits import Limits, declare_limits

@@ -55,7 +55,7 @@ class Running:
 
     def _first(self, error_of: Callable[[Backoff], Exception | None]) -> str | None:
         for worker in self._workers:
-            error = worker.failure or next(filter(None, map(error_of, worker.backoffs)), None)
+            error = next(filter(None, (part.crash or error_of(part.errors) for part in worker.parts)), None)
             if error is not None:
                 return f"{worker.handler.name} cannot work: {explained(error)}"
         return None

@@ -15,8 +15,8 @@ from concurrent import futures
 from contextlib import suppress
 from contextvars import copy_context
 from enum import IntEnum, auto
-from functools import cached_property, partial
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, Protocol, TypeVar
 
 from chronik._clock import monotonic, wall_time
 from chronik._jobs.client.labels import member_name, reason_of
@@ -37,7 +37,7 @@ from chronik._topics.handlers import Handler
 from chronik._topics.hooks import Hook, call_hooks
 from chronik._topics.limits import LimitsWatch
 from chronik._topics.link import link_to
-from chronik._topics.provisioning import create_topic, ensure_group
+from chronik._topics.provisioning import GroupPlan, create_topic, ensure_group
 from chronik._topics.record import received
 from chronik._topics.rollouts import limits_mark
 from chronik._topics.suspects import SUSPECTS_TURN
@@ -71,6 +71,13 @@ async def on_own_thread(function: Callable[[], Result]) -> Result:
         thread.shutdown(wait=False)
 
 
+class Part(Protocol):
+    """A part of a worker has a thread that talks to the cluster. It tries again after `errors`, and has ended after `crash`."""
+
+    errors: Backoff
+    crash: Exception | None
+
+
 class WorkerState(IntEnum):
     """The states of a worker. It only moves down this list."""
 
@@ -92,10 +99,12 @@ class Worker:
     rollout_s = ROLLOUT_S
     create_topic = staticmethod(create_topic)
 
-    def __init__(self, handler: Handler, hooks: Sequence[Hook] = call_hooks) -> None:
+    def __init__(self, handler: Handler, hooks: Sequence[Hook] = call_hooks, plan: GroupPlan | None = None) -> None:
         self.handler = handler
-        self.plan = handler.group
+        self.plan = plan or handler.group
         """It sets its group up with this."""
+        self.member = member_name(handler.name[:90] + limits_mark(self.plan.limits.values()))
+        """This name in the group shows the other members its limits."""
         self.link = link_to(handler.destination)
         self.state = WorkerState.TAKING
         self.consumer: ShareConsumer | None = None
@@ -103,6 +112,8 @@ class Worker:
         """From the start on, those of the consumer."""
         self.crash: Exception | None = None
         """Why the consumer's thread has ended."""
+        self.parts: list[Part] = [self]
+        """It is healthy if all of these are."""
         self.finished = 0
         """The attempts that have ended."""
         self.outcomes = dict.fromkeys(Outcome, 0)
@@ -126,21 +137,6 @@ class Worker:
     @property
     def busy(self) -> int:
         return len(self._calls.tasks)
-
-    @cached_property
-    def member(self) -> str:
-        """Its name in the group, which shows the other members its limits."""
-        return member_name(self.handler.name[:90] + limits_mark(self.plan.limits.values()))
-
-    @property
-    def failure(self) -> Exception | None:
-        """Why one of its threads has ended."""
-        return self.crash
-
-    @property
-    def backoffs(self) -> list[Backoff]:
-        """The errors of each of its threads."""
-        return [self.errors]
 
     @property
     def is_working(self) -> bool:

@@ -150,14 +150,11 @@ def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_ru
 def _known_pauses(client: Client, group: str) -> list[str] | None:
     """None for a user who may not describe the group's settings."""
     from chronik._jobs.client.pausing import paused_topics
-    from chronik._kafka.client.errors import DENIED, RefusedError
+    from chronik._kafka.client.errors import DENIED, ignoring
 
-    try:
+    with ignoring(*DENIED):
         return paused_topics(client, group)
-    except RefusedError as error:
-        if error.code not in DENIED:
-            raise
-        return None
+    return None
 
 
 def pause(session: Session, group: Group, topic: Topic = None, dry_run: DryRun = False) -> Answer:

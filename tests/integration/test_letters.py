@@ -10,7 +10,8 @@ import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
 from chronik._jobs.client import letters, resending
-from chronik._jobs.client.group_setup import COPIES_RECORD, DEAD_LETTER_TOPIC, GroupSetup
+from chronik._jobs.client.group_setup import COPIES_RECORD, GroupSetup
+from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC
 from chronik._jobs.client.unfinished import BEGINNING, Place, Selection
 from chronik._jobs.dead_letters import LETTER_HOLD
 from chronik._jobs.queries import LetterState

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 
-from chronik._jobs.client.provisioning import DEAD_LETTERS, ensure_topic, request_topic
+from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, DEAD_LETTERS, ensure_topic, request_topic
 from chronik._jobs.dead_letters import LETTER_HOLD
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import DENIED, RefusedError
+from chronik._kafka.client.errors import DENIED, RefusedError, ignoring
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from chronik._kafka.security.acls import Operation
@@ -18,7 +18,6 @@ log = logging.getLogger("chronik")
 
 DELIVERY_LIMIT = "share.delivery.count.limit"
 REDELIVERY_BACKOFF = "share.redelivery.backoff.ms"
-DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 COPIES_RECORD = "errors.deadletterqueue.copy.record.enable"
 KEEPS_JOBS = {"share.retention.hold.enable": "true", "share.renew.acknowledge.enable": "true"}
 
@@ -32,12 +31,8 @@ class GroupSetup:
     def __init__(self, client: Client, group: str) -> None:
         self.dead_letters = f"dlq.{group}"
         self._client = client
-        self._group = group
+        self.name = group
         self._rows = {row["name"]: row for row in topics.settings(client, "group", group)}
-
-    @property
-    def name(self) -> str:
-        return self._group
 
     def knows(self, name: str) -> bool:
         return name in self._rows
@@ -91,27 +86,25 @@ class GroupSetup:
 
     def _change(self, changes: Mapping[str, str], operation: int, result: Mapping[str, str]) -> None:
         try:
-            topics.change_settings(self._client, "group", self._group, changes, operation=operation)
+            topics.change_settings(self._client, "group", self.name, changes, operation=operation)
         except RefusedError as error:
             if error.code not in DENIED:
                 raise
             advice = f"allow ALTER_CONFIGS on the group, or run `{self.command(result)}`"
-            raise RefusedError(f"settings of group {self._group}", error.code, advice) from None
+            raise RefusedError(f"settings of group {self.name}", error.code, advice) from None
 
     def command(self, changes: Mapping[str, str]) -> str:
         pairs = " ".join(f"{name}={value}" for name, value in changes.items())
-        return f"chronik config set group {self._group} {pairs}"
+        return f"chronik config set group {self.name} {pairs}"
 
 
 def _create_dead_letters(client: Client, name: str) -> None:
     """Where the brokers cannot hold open letters yet, the topic keeps everything."""
     expiring = {key: value for key, value in DEAD_LETTERS.items() if key != "retention.ms"}
-    try:
+    with ignoring(ErrorCode.INVALID_CONFIG):
         request_topic(client, name, 1, expiring | {LETTER_HOLD: "true"})
-    except RefusedError as error:
-        if error.code != ErrorCode.INVALID_CONFIG:
-            raise
-        request_topic(client, name, 1, DEAD_LETTERS)
+        return
+    request_topic(client, name, 1, DEAD_LETTERS)
 
 
 def _may_configure(client: Client, topic: str) -> bool:

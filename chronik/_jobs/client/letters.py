@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
 from typing import NamedTuple
@@ -15,11 +16,11 @@ from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.client.records import JobRecords
 from chronik._jobs.client.requests import Targets, ask, ask_all, check_action, portions, send_action
 from chronik._jobs.client.resending import Resender, Resent, originals
-from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, fill_page, joined
+from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, fill_page, hiding, joined
 from chronik._jobs.dead_letters import COUNT_HEADER, Origin, has_content, origin_of, reason_of, unmarked
 from chronik._jobs.queries import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import RefusedError, UnsupportedApiError
+from chronik._kafka.client.errors import RefusedError, UnsupportedApiError, ignoring
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
@@ -96,17 +97,13 @@ class LetterList:
 
     def _answers(self, start: Place, spans_max: int = SPANS_MAX) -> Iterator[tuple[TopicPartition, JobAnswer]]:
         offset = self._places.offset
-        try:
+        with hiding(self.topic, self.hidden_topics, is_named=self._places.topic is not None):
             for tp in self._partitions(start):
                 first = max(start.offset if tp == start[:2] else 0, offset or 0)
                 stop = END if offset is None else offset + 1
                 query = JobQuery(*tp, first, stop, exception=self._wanted.exception, spans_max=spans_max, letters=True)
                 for answer in ask_all(self._client, self._group, query):
                     yield tp, answer
-        except RefusedError as error:
-            if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or self._places.topic is not None:
-                raise
-            self.hidden_topics.add(self.topic)
 
     def _partitions(self, start: Place) -> list[TopicPartition]:
         found = find_topic(self._client, self.topic) if self.topic else None
@@ -138,12 +135,8 @@ class LetterList:
     def _originals(self, origins: list[Origin]) -> dict[Origin, Record]:
         jobs: dict[Origin, Record] = {}
         for topic in {one.topic for one in origins} - self.hidden_topics:
-            try:
+            with hiding(topic, self.hidden_topics):
                 jobs |= originals(self._client, [one for one in origins if one.topic == topic])
-            except RefusedError as error:
-                if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-                    raise
-                self.hidden_topics.add(topic)
         return jobs
 
 
@@ -185,15 +178,10 @@ def state_of(client: Client, place: Place) -> LetterState | None:
 
 def has_states(client: Client, group: str) -> bool:
     """Whether the cluster knows which letters are open. It does once the upgrade to 0.6.0 is finalized."""
-    try:
+    with suppress(UnsupportedApiError), ignoring(ErrorCode.UNSUPPORTED_VERSION):
         ask(client, group, JobQuery("", -1, letters=True))
-    except UnsupportedApiError:
-        return False
-    except RefusedError as error:
-        if error.code != ErrorCode.UNSUPPORTED_VERSION:
-            raise
-        return False
-    return True
+        return True
+    return False
 
 
 def _read(client: Client, tp: TopicPartition, answer: JobAnswer) -> Iterator[tuple[list[Record], int]]:

@@ -20,7 +20,7 @@ from chronik._jobs.reports import Action, JobFacts, JobFailure, JobSummary, Reco
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import DENIED, Cause, RefusedError
+from chronik._kafka.client.errors import DENIED, Cause, RefusedError, ignoring
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 
@@ -172,12 +172,9 @@ class JobListing:
 
         A broker describes members only to a user who may describe all their topics.
         """
-        try:
+        found: dict[str, Any] = {}
+        with ignoring(*DENIED):
             found = describe_members(self._client, self._group) or {}
-        except RefusedError as error:
-            if error.code not in DENIED:
-                raise
-            return {}
         return {one["member"]: f"{one['client']} ({one['host'].lstrip('/')})" for one in found.get("members", ()) if ":" not in one["member"]}
 
     def _job_row(self, job: ListedJob) -> JobRow:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import DENIED, RefusedError, check
+from chronik._kafka.client.errors import DENIED, RefusedError, check, ignoring
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreatableTopicConfig
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
@@ -20,7 +20,7 @@ MESSAGE_BYTES_MAX = 16 << 20
 UNREAD_RETENTION_MS = str(UNREAD_MS)
 UNREAD = {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": UNREAD_RETENTION_MS}
 DEAD_LETTERS = UNREAD | {"retention.ms": "-1", "max.message.bytes": str(MESSAGE_BYTES_MAX + 4096), "errors.deadletterqueue.group.enable": "true"}
-_DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
+DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 
 Create = Callable[[Client, str], None]
 """Requests a topic by its name."""
@@ -41,11 +41,8 @@ def request_topic(client: Client, name: str, partitions: int, config: Mapping[st
     """Create a topic unless it exists. Does not wait for its leaders. `partitions`: -1 for the brokers' default."""
     configs = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
     topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=-1, assignments=[], configs=configs)
-    try:
+    with ignoring(ErrorCode.TOPIC_ALREADY_EXISTS):
         topics.request_creation(client, topic, wants_safe_replicas=True)
-    except RefusedError as error:
-        if error.code != ErrorCode.TOPIC_ALREADY_EXISTS:
-            raise
 
 
 def ensure_topic(client: Client, name: str, create: Create) -> MetadataResponseTopic:
@@ -89,8 +86,8 @@ class _GroupWatch:
         restored = sorted(deleted & self.settings.keys())
         if restored:
             self._log.warning("Settings of group %s were deleted, and are set again: %s", self._group, ", ".join(restored))
-        if self.settings.get(_DEAD_LETTER_TOPIC):
-            self._repair_dead_letters(client, self.settings[_DEAD_LETTER_TOPIC])
+        if self.settings.get(DEAD_LETTER_TOPIC):
+            self._repair_dead_letters(client, self.settings[DEAD_LETTER_TOPIC])
 
     def _read(self, client: Client) -> dict[str, str]:
         return {row["name"]: row["value"] for row in topics.settings(client, "group", self._group) if row["changed"]}
@@ -111,11 +108,8 @@ class _GroupWatch:
 
     def _maybe_create(self, client: Client, name: str) -> bool:
         """It does not if an operator has named the topic, or a right is missing."""
-        try:
+        with ignoring(*DENIED):
             self._ensure_group(client)
-        except RefusedError as error:
-            if error.code not in DENIED:
-                raise
         return find_topic(client, name) is not None
 
 

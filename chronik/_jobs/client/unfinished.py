@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from itertools import groupby
 from math import inf
@@ -97,6 +97,17 @@ def fill_page(
     return items, None
 
 
+@contextmanager
+def hiding(topic: str, hidden: set[str], is_named: bool = False) -> Iterator[None]:
+    """If the user may not read the topic, end the block and add it to `hidden`. For a topic that the user has named, raise the refusal."""
+    try:
+        yield
+    except RefusedError as error:
+        if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or is_named:
+            raise
+        hidden.add(topic)
+
+
 class JobList:
     """Finds the unfinished jobs of a group that match a selection. Raises ClientError."""
 
@@ -145,12 +156,8 @@ class JobList:
         stop = END if wanted.offset is None else wanted.offset + 1
         if tp[0] in self.hidden_topics:
             return
-        try:
+        with hiding(tp[0], self.hidden_topics, is_named=wanted.topic is not None):
             yield from ask_all(self._client, self._group, JobQuery(*tp, first, stop, wanted.states, wanted.exception, spans_max))
-        except RefusedError as error:
-            if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED or wanted.topic is not None:
-                raise
-            self.hidden_topics.add(tp[0])
 
     def _search(self, start: Place) -> Iterator[tuple[list[ListedJob], Place]]:
         for tp in self._partitions:

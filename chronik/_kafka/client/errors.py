@@ -5,7 +5,8 @@ Their texts state facts, and name no flag, argument or command. Each front end a
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from enum import Enum, auto
 
 from chronik._kafka.errors import ErrorCode
@@ -170,6 +171,16 @@ def check(code: int, what: str, message: str | None = None) -> None:
     """Raise an error unless `code` is 0."""
     if code:
         raise refusal(code, what, message)
+
+
+@contextmanager
+def ignoring(*codes: int) -> Iterator[None]:
+    """End the block quietly after a refusal with one of these codes, as `contextlib.suppress` does."""
+    try:
+        yield
+    except RefusedError as error:
+        if error.code not in codes:
+            raise
 
 
 def check_leader(code: int, what: str, message: str | None = None) -> None:

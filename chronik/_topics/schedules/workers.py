@@ -7,7 +7,6 @@ from datetime import datetime
 
 from chronik._jobs.client.labels import member_name
 from chronik._jobs.dead_letters import RESENT_FOR
-from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
@@ -55,15 +54,8 @@ class TickingWorker(ScheduleWorker):
         super().__init__(handler)
         rule = rules[handler]
         self._ticker = Ticker(handler.topic, rule)
+        self.parts.append(self._ticker)
         self.member = member_name(handler.name[:80] + rule_mark(rule.text))
-
-    @property
-    def failure(self) -> Exception | None:
-        return super().failure or self._ticker.crash
-
-    @property
-    def backoffs(self) -> list[Backoff]:
-        return [*super().backoffs, self._ticker.errors]
 
     @property
     def is_working(self) -> bool:

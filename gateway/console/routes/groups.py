@@ -8,9 +8,9 @@ from fastapi import APIRouter, Query, Response
 from pydantic import BaseModel
 
 from broker.coordinator.groups.lag import LagStatus
-from chronik._jobs.client.group_setup import DEAD_LETTER_TOPIC
 from chronik._jobs.client.listing import JobListing
 from chronik._jobs.client.pausing import paused_topics
+from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC
 from chronik._jobs.client.unfinished import Place, Selection
 from chronik._jobs.obstacles import Obstacle
 from chronik._jobs.settings import ALL_TOPICS

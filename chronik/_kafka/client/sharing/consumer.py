@@ -52,18 +52,9 @@ class ShareConsumer:
         self._running.acquire()
 
         def make_pump(shared: Shared) -> SharePump:
+            name = member or str(uuid4())
             return SharePump(
-                shared,
-                group,
-                member or str(uuid4()),
-                prepare,
-                self._holdings,
-                self._lock,
-                self._registration,
-                on_jobs,
-                self._notice_sent,
-                log,
-                self.errors,
+                shared, group, name, prepare, self._holdings, self._lock, self._registration, on_jobs, self._notice_sent, log, self.errors
             )
 
         self._registration = Registration(make_pump, self._notice_end)
