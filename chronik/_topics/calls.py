@@ -83,28 +83,25 @@ class Call:
 
 
 class Calls:
-    """Holds the calls of one worker that have not ended. Other threads may read copies of its collections."""
+    """Holds the calls of one worker that have not ended. Other threads may read a copy of `tasks`."""
 
     def __init__(self) -> None:
-        self.in_state: dict[CallState, set[Call]] = {state: set() for state in CallState}
         self.tasks: dict[Call, asyncio.Task[None]] = {}
-        """Each call has a task here until `TASK_ENDED`."""
-
-    def add(self, job: Job) -> Call:
-        call = Call(job)
-        self.in_state[call.state].add(call)
-        return call
+        """The worker keeps each call here while its task runs."""
+        self._lingering: set[Call] = set()
+        """These are neither running nor ended. They are rare, so `stuck` is cheap."""
 
     def advance(self, call: Call, event: CallEvent) -> None:
         """Raises KeyError if the event cannot happen in the call's state."""
-        following = TRANSITIONS[call.state, event]
-        self.in_state[call.state].remove(call)
-        call.state = following
-        if following is not CallState.ENDED:
-            self.in_state[following].add(call)
-        if event is CallEvent.TASK_ENDED:
-            self.tasks.pop(call, None)
+        call.state = TRANSITIONS[call.state, event]
+        if call.state is CallState.ENDED:
+            self._lingering.discard(call)
+        else:
+            self._lingering.add(call)
+
+    def stuck(self) -> list[Call]:
+        return [call for call in self._lingering if call.state is CallState.STUCK]
 
     def on_threads(self) -> list[Call]:
         """Return the calls whose threads still run."""
-        return [call for calls in self.in_state.values() for call in calls if call.thread_runs]
+        return [call for call in self.tasks.keys() | self._lingering if call.thread_runs]

@@ -30,7 +30,7 @@ from chronik._kafka.client.sharing.holdings import Job
 from chronik._kafka.sharing import Ending, Verdict
 from chronik._topics import tracing
 from chronik._topics.calling import Caller
-from chronik._topics.calls import TIMED_OUT_STATES, Call, CallEvent, Calls, CallState
+from chronik._topics.calls import TIMED_OUT_STATES, Call, CallEvent, Calls
 from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError, explained
 from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, report
 from chronik._topics.handlers import Handler
@@ -150,7 +150,7 @@ class Worker:
     @property
     def _places(self) -> int:
         """Stuck calls leave their places to others, but each place only once."""
-        return self.handler.concurrency + min(len(self._calls.in_state[CallState.STUCK]), self.handler.concurrency)
+        return self.handler.concurrency + min(len(self._calls.stuck()), self.handler.concurrency)
 
     def _is_ending(self) -> bool:
         """Whether a cancellation is meant for the worker. The end of `asyncio.run` cancels the calls together with the task that would stop it."""
@@ -202,7 +202,7 @@ class Worker:
         """Drain, wait for the calls unless they are stuck, and leave the group. If it is cancelled, so are the calls."""
         try:
             self.stop_taking()
-            while self._calls.tasks.keys() - self._calls.in_state[CallState.STUCK]:
+            while self._calls.tasks.keys() - self._calls.stuck():
                 await asyncio.wait(self._calls.tasks.values(), timeout=AHEAD_S)
         finally:
             self._caller.close()
@@ -267,7 +267,7 @@ class Worker:
             job = consumer.take()
             if job is None:
                 break
-            call = self._calls.add(job)
+            call = Call(job)
             task = self._loop.create_task(self._work(consumer, call), context=self._context.copy())
             if not task.done():  # a loop can start tasks eagerly
                 self._calls.tasks[call] = task
@@ -280,12 +280,13 @@ class Worker:
         for call in [call for call, task in self._calls.tasks.items() if task.done()]:  # cancelled before its first step
             self._give_back(consumer, call)
             self._calls.advance(call, CallEvent.TASK_ENDED)
+            del self._calls.tasks[call]
         recent = self.finished - self._finished_before
         self._finished_before = self.finished
         self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, now_s) if recent or self._calls.tasks else None
         self.timeouts.excuse(now_s - set_s - AHEAD_S, now_s)
         self.timeouts.enforce(consumer, now_s)
-        usable_places = self._places - len(self._calls.in_state[CallState.STUCK])
+        usable_places = self._places - len(self._calls.stuck())
         if self.state is WorkerState.TAKING:
             consumer.limit(usable_places + min(recent, self._ahead_max))
 
@@ -300,7 +301,7 @@ class Worker:
     @property
     def is_blocked(self) -> bool:
         """Stuck calls have taken all places for good."""
-        return len(self._calls.in_state[CallState.STUCK]) >= self._places
+        return len(self._calls.stuck()) >= self._places
 
     # One job
 
@@ -329,6 +330,7 @@ class Worker:
     def _forget(self, call: Call) -> None:
         self.finished += 1
         self.call_seconds += max(monotonic() - call.began_s, 0.0)
+        self._calls.tasks.pop(call, None)
         self._calls.advance(call, CallEvent.TASK_ENDED)
         if not self._is_called:
             self._is_called = True

@@ -2,11 +2,10 @@
 
 import random
 from concurrent.futures import Future
-from types import SimpleNamespace
 
 import pytest
 
-from chronik._topics.calls import CallEvent, Calls, CallState
+from chronik._topics.calls import Call, CallEvent, Calls, CallState
 
 
 def state_of(flags):
@@ -34,7 +33,7 @@ def test_a_worker_keeps_each_call_until_it_has_ended(seed):
     model = {}
     for _ in range(300):
         if not model or chance.random() < 0.2:
-            call = calls.add(SimpleNamespace())
+            call = Call(None)
             call.thread = Future()
             calls.tasks[call] = None
             model[call] = set()
@@ -45,11 +44,12 @@ def test_a_worker_keeps_each_call_until_it_has_ended(seed):
         if is_possible(event, model[call]):
             calls.advance(call, event)
             model[call].add(event)
+            if event == CallEvent.TASK_ENDED:
+                calls.tasks.pop(call, None)
         else:
             with pytest.raises(KeyError):
                 calls.advance(call, event)
         kept = {one: state_of(flags) for one, flags in model.items() if state_of(flags) != CallState.ENDED}
         assert call.state == state_of(model[call])
-        assert {one: state for state, own in calls.in_state.items() for one in own} == kept
-        assert set(calls.tasks) == {one for one, flags in model.items() if CallEvent.TASK_ENDED not in flags}
+        assert set(calls.stuck()) == {one for one, state in kept.items() if state == CallState.STUCK}
         assert set(calls.on_threads()) == {one for one in kept if not one.thread.done()}
