@@ -12,6 +12,7 @@ from celery.exceptions import Retry
 from kombu.utils import json
 
 from chronik._jobs.client.labels import retry_headers
+from chronik._jobs.dead_letters import RESENT_FOR
 from chronik._jobs.delays import DELIVER_AT, due_time_ms
 from chronik._kafka.records.reader import Record
 
@@ -92,7 +93,9 @@ def _bytes(text: object) -> bytes | None:
 
 
 def is_early(record: Record, now_ms: int) -> bool:
-    """Whether a queue has delivered it before its time, as it does after `chronik jobs run-now`."""
+    """Whether a queue has delivered it before its time, as it does after `chronik jobs run-now`. A resent task may have run so."""
+    if RESENT_FOR in dict(record.headers):
+        return True
     try:
         return due_time_ms(record.headers) > now_ms + CLOCK_DIFFERENCE_MS
     except ValueError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import NamedTuple
 
+from chronik._jobs.headers import Way, passed_on
 from chronik._kafka.records.reader import Record
 
 HEADER_PREFIX = "__dlq.errors."
@@ -57,7 +58,7 @@ def unmarked(record: Record) -> Record:
 
 def resent(record: Record, group: str) -> Record:
     """Return a dead letter of `group`, or its original, as it goes back into its topic."""
-    return record._replace(headers=(*unmarked(record).headers, (RESENT_FOR, group.encode())))
+    return record._replace(headers=(*passed_on(unmarked(record), Way.RESEND).headers, (RESENT_FOR, group.encode())))
 
 
 def with_deduplication_id(copy: Record, topic: str, letter: Record, source: tuple[bytes, int]) -> Record:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from math import ceil
+
+from chronik._kafka.records.reader import Record
 
 DELIVER_AT = "chronik.deliver.at"
 """Its value is a number since 1970, or a time in ISO 8601."""
@@ -35,6 +38,15 @@ def due_time_ms(headers: Sequence[tuple[str, bytes | None]]) -> int:
     if time_ms > TIME_MS_MAX:
         raise ValueError("it is after the year 9999")
     return max(time_ms, 0)
+
+
+def due_by(record: Record, now_ms: int) -> Record:
+    """Return the record with the present time in place of a later one."""
+    with suppress(ValueError):
+        if due_time_ms(record.headers) > now_ms:
+            now = (_EPOCH + timedelta(milliseconds=now_ms)).isoformat().encode()
+            return record._replace(headers=tuple((name, now if name == DELIVER_AT else content) for name, content in record.headers))
+    return record
 
 
 def _of_number(number: int | Decimal) -> int:

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from chronik._formats.text_types import TYPES_HEADER
 from chronik._jobs.delays import due_time_ms
+from chronik._jobs.headers import Way, left_out
 from chronik._jobs.record_ids import ID_HEADER, id_of
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._topics.outbox.handled import noting
@@ -26,6 +27,13 @@ _TIME_MS_MAX = 253_402_300_799_999
 """The end of the year 9999."""
 _KEEP_S_MIN = 3600
 """An id must outlast the transaction that stores it."""
+_NOT_FORWARDED = left_out(Way.FORWARD)
+
+
+class ReceivedText(str):
+    """The content of one of Chronik's headers in a `Record`. By this class, `send` tells it from one that the user has set."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True)
@@ -99,6 +107,9 @@ def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt:
     headers = headers_of(stored)
     headers.pop(ID_HEADER, None)
     headers.pop(TYPES_HEADER, None)
+    if headers:
+        for name in _NOT_FORWARDED.intersection(headers):
+            headers[name] = ReceivedText(headers[name])
     fields = {
         "value": value,
         "key": None if stored.key is None else stored.key.decode(errors=_LOSSLESS),

@@ -11,9 +11,6 @@ from types import UnionType
 from typing import Any, Generic, TypeVar, cast
 
 from chronik._clock import wall_time
-from chronik._formats.text_types import TYPES_HEADER
-from chronik._jobs.dead_letters import RESENT_FOR
-from chronik._jobs.delays import DELIVER_AT
 from chronik._jobs.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record as KafkaRecord
 from chronik._topics import handlers, tracing
@@ -24,9 +21,10 @@ from chronik._topics.limits import Limits
 from chronik._topics.link import Destination, Link, link_to
 from chronik._topics.outbox.tables import NewRow
 from chronik._topics.outbox.using import ainsert, insert
+from chronik._topics.outgoing import checked_headers, due_time, traced
 from chronik._topics.provisioning import GroupPlan
 from chronik._topics.reading import FROM_NOW, Records
-from chronik._topics.record import Headers, Key, header_bytes, headers_of, key_bytes
+from chronik._topics.record import Headers, Key, headers_of, key_bytes
 from chronik._topics.sending import loop_sender, write
 from chronik._topics.times import seconds_of, time_ms_of
 from chronik._topics.values import Values
@@ -94,7 +92,7 @@ class Topic(Generic[T]):
             key: a str, int, UUID or bytes. Values with the same key stay in the order in which they were sent.
             id: a str, int or UUID that becomes `Record.id`. By default each value gets a new one. The topic also stores values with the same
                 id, but `Record.is_new` is true for only one of them.
-            headers: names with str or bytes.
+            headers: names with str or bytes. Of a `Record`'s headers, Chronik's own are not passed on, such as its delay.
             delay: handlers get the value only after so many seconds, or after this timedelta.
             at: handlers get the value only at this time, which needs a time zone.
             debounce: handlers get the value at the end of the current window of so many seconds. So one with `latest=True` runs once for all
@@ -106,13 +104,14 @@ class Topic(Generic[T]):
             InvalidValueError: the value does not fit the type.
             SendError: the cluster has refused the value, or has not confirmed it within the timeout.
         """
+        own_headers = checked_headers(self.name, headers, due_time(delay, at, debounce, key))
         if using is not None:
-            insert(using, self._rows([self._record(None, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))]))
+            insert(using, self._rows([self._single(None, value, key, id, own_headers)]))
             return
         link = link_to(self._destination)
         self._register(link)
         with tracing.sending(self.name):
-            write(link.producer, self.name, [self._record(link, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))])
+            write(link.producer, self.name, [self._single(link, value, key, id, own_headers)])
 
     async def asend(
         self,
@@ -127,16 +126,15 @@ class Topic(Generic[T]):
         using: object = None,
     ) -> None:
         """`send` for coroutines. If it is cancelled, the value may be stored nevertheless."""
+        own_headers = checked_headers(self.name, headers, due_time(delay, at, debounce, key))
         if using is not None:
-            await ainsert(using, self._rows([self._record(None, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))]))
+            await ainsert(using, self._rows([self._single(None, value, key, id, own_headers)]))
             return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
         with tracing.sending(self.name):
-            await loop_sender(link.producer).write_one(
-                self.name, self._record(link, value, key, id, _headers(headers, _due_time(delay, at, debounce, key)))
-            )
+            await loop_sender(link.producer).write_one(self.name, self._single(link, value, key, id, own_headers))
 
     def send_many(
         self,
@@ -157,14 +155,15 @@ class Topic(Generic[T]):
             key: one for all values, or a function that returns the key of a value.
             id: a function that returns the id of a value. The other arguments are those of `send`.
         """
+        own_headers = checked_headers(self.name, headers, due_time(delay, at, debounce, key))
         if using is not None:
-            for _, records in self._portions(None, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
+            for _, records in self._portions(None, values, key, id, own_headers):
                 insert(using, self._rows(records))
             return
         link = link_to(self._destination)
         self._register(link)
         with tracing.sending(self.name):
-            for sent, records in self._portions(link, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
+            for sent, records in self._portions(link, values, key, id, own_headers):
                 write(link.producer, self.name, records, sent)
 
     async def asend_many(
@@ -180,15 +179,16 @@ class Topic(Generic[T]):
         using: object = None,
     ) -> None:
         """`send_many` for coroutines."""
+        own_headers = checked_headers(self.name, headers, due_time(delay, at, debounce, key))
         if using is not None:
-            for _, records in self._portions(None, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
+            for _, records in self._portions(None, values, key, id, own_headers):
                 await ainsert(using, self._rows(records))
             return
         link = link_to(self._destination)
         if self._values.needs_registration(link.schemas):
             await asyncio.to_thread(self._register, link)
         with tracing.sending(self.name):
-            for sent, records in self._portions(link, values, key, id, _headers(headers, _due_time(delay, at, debounce, key))):
+            for sent, records in self._portions(link, values, key, id, own_headers):
                 await loop_sender(link.producer).write(self.name, records, sent)
 
     def handler(
@@ -259,6 +259,9 @@ class Topic(Generic[T]):
         with translated(SendError):
             self._values.register(link.schemas)
 
+    def _single(self, link: Link | None, value: T, key: Key, id: Id | None, own_headers: Headers) -> KafkaRecord:
+        return self._record(link, value, key, id, traced(own_headers))
+
     def _record(self, link: Link | None, value: T, key: Key, id: Id | None, headers: Sequence[tuple[str, bytes]]) -> KafkaRecord:
         """Without a link, it is for the outbox."""
         data = self._values.encode(value, None if link is None else link.schemas)
@@ -270,13 +273,14 @@ class Topic(Generic[T]):
         return [(self.name, one.key, one.value, json.dumps(headers_of(one)), self._values.schema_text) for one in records]
 
     def _portions(
-        self, link: Link | None, values: Iterable[T], key: Any, id: Callable[[T], Id] | None, headers: Sequence[tuple[str, bytes]]
+        self, link: Link | None, values: Iterable[T], key: Any, id: Callable[[T], Id] | None, own_headers: Headers
     ) -> Iterator[tuple[int, list[KafkaRecord]]]:
         """Yield each portion with the number of values before it."""
         if isinstance(values, str | bytes | dict):
             raise TypeError(f"send_many takes a list or another iterable of values, not one {type(values).__name__}")
         if id is not None and not callable(id):
             raise TypeError("each value needs its own id, so send_many takes a function, as in id=lambda order: order.number")
+        headers = traced(own_headers)
         sent = 0
         records: list[KafkaRecord] = []
         size_bytes = 0
@@ -299,30 +303,6 @@ class Topic(Generic[T]):
             raise
         if records:
             yield sent, records
-
-
-def _due_time(delay: float | timedelta | None, at: datetime | None, debounce: float | timedelta | None, key: object) -> datetime | None:
-    if delay is None and debounce is None:
-        return at
-    if at is not None or (delay is not None and debounce is not None):
-        raise ValueError("give either delay or at or debounce")
-    if delay is not None:
-        return datetime.fromtimestamp(wall_time() + seconds_of(delay, "delay"), UTC)
-    if key is None:
-        raise ValueError("debounce needs a key, because a value replaces only those with the same key")
-    window_s = seconds_of(debounce or 0, "debounce")
-    return datetime.fromtimestamp((wall_time() // window_s + 1) * window_s, UTC) if window_s else None
-
-
-def _headers(given: Headers | None, at: datetime | None) -> Sequence[tuple[str, bytes]]:
-    headers: dict[str, str | bytes] = {**(given or {}), **tracing.current_headers()}
-    headers.pop(RESENT_FOR, None)  # from a record whose headers are passed on; it would hide the new value from other groups
-    headers.pop(ID_HEADER, None)  # likewise; the new value would count as a repeat
-    headers.pop(TYPES_HEADER, None)  # likewise; it describes another type
-    if at is not None:
-        time_ms_of(at, "at")
-        headers[DELIVER_AT] = at.astimezone(UTC).isoformat()
-    return [(name, header_bytes(name, content)) for name, content in headers.items()] if headers else ()
 
 
 def _since_ms(since: datetime | timedelta | str | None) -> int | None:

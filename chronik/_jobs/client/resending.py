@@ -11,6 +11,7 @@ from typing import Self
 
 from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_deduplication_id
+from chronik._jobs.delays import DELIVER_AT, due_by
 from chronik._jobs.record_ids import identified
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client
@@ -64,6 +65,9 @@ class Resender:
         sent = []
         for origin, letter, job in self._jobs(letters, edited):
             copy = resent(job, self._group)._replace(timestamp=now_ms)
+            has_new_time = edited is not None and dict(edited.headers).get(DELIVER_AT) != dict(letter.headers).get(DELIVER_AT)
+            if not has_new_time:
+                copy = due_by(copy, now_ms)  # the job may have been run before its time
             if source is not None:
                 copy = with_deduplication_id(copy, origin.topic, letter, source)
             identity = origin.offset, job.key, job.value  # after a failure, a job can have two letters

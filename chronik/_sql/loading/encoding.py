@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from difflib import get_close_matches
 from functools import cache, partial
 from typing import Any
@@ -14,6 +14,7 @@ from pyarrow import types
 
 from chronik._formats.errors import UnwritableError
 from chronik._formats.framing import ID_BYTES
+from chronik._jobs.headers import Way, left_out
 from chronik._sql.columns import HEADERS, content_of
 from chronik._sql.errors import SqlError
 from chronik._sql.fixing import is_bytes, is_text
@@ -29,7 +30,7 @@ class Encoder:
     """Turns the rows of one load into keys, values, headers and timestamps.
 
     `key`: the columns of the key; none for `_key`, if there is one. `is_copy`: `_value` is the value, whatever other columns there are.
-    `objects`: the JSON objects from which the rows come. Everything raises SqlError.
+    `objects`: the JSON objects from which the rows come. `foreign`: the columns that come from no topic. Everything raises SqlError.
     """
 
     def __init__(
@@ -40,8 +41,13 @@ class Encoder:
         value_subject: Subject | None,
         is_copy: bool = False,
         objects: Sequence[Objects] = (),
+        foreign: Collection[str] = (),
     ) -> None:
         names = schema.names
+        has_headers_of_topic = "_headers" in names and "_headers" not in foreign and _is_list_of_bytes(schema.field("_headers").type)
+        self._headers_to_drop = left_out(Way.COPY if is_copy else Way.QUERY) if has_headers_of_topic else frozenset()
+        self.dropped_headers: set[str] = set()
+        """Those of Chronik's that described the records which the query has read."""
         self._key = list(key) or [name for name in names if name == "_key"]
         self._fields = ["_value"] if is_copy else [field.name for field in content_of(schema)]
         self._changes_schema = is_copy and (value_subject is not None or "_schema_id" in names)
@@ -86,9 +92,16 @@ class Encoder:
         keys = _encoded(rows, self._key, len(self._key) == 1, None, self._key_subject) if self._key else nothing
         are_present = pc.invert(_cast(rows, "_tombstone", pa.bool_()).fill_null(False)) if "_tombstone" in names else None
         values = _encoded(rows, self._fields, self._fields == ["_value"], are_present, self._value_subject, self._omitted)
-        headers = _headers(rows) if "_headers" in names else nothing
+        headers = self._encoded_headers(_headers(rows)) if "_headers" in names else nothing
         times_ms = _times_ms(rows) if "_timestamp" in names else pa.nulls(len(rows), pa.int64())
         return pa.RecordBatch.from_arrays([keys, values, headers, times_ms], schema=PARTS)
+
+    def _encoded_headers(self, lists: list[Any]) -> pa.Array:
+        found = self._headers_to_drop.intersection(name for one in lists for name, _ in one or ()) if self._headers_to_drop else ()
+        if found:
+            self.dropped_headers.update(found)
+            lists = [[header for header in one if header[0] not in found] for one in lists]
+        return pa.array([encode_headers(one) if one else None for one in lists], BYTES)
 
 
 def _encoded(
@@ -140,10 +153,16 @@ def _times_ms(rows: pa.RecordBatch) -> pa.Array:
     return times_ms
 
 
-def _headers(rows: pa.RecordBatch) -> pa.Array:
+def _is_list_of_bytes(kind: pa.DataType) -> bool:
+    """A topic's headers have this type. Those that a user writes are a map, or have texts."""
+    item = kind.value_type if types.is_list(kind) or types.is_large_list(kind) else pa.null()
+    return types.is_struct(item) and "value" in item.names and is_bytes(item.field("value").type)
+
+
+def _headers(rows: pa.RecordBatch) -> list[Any]:
     is_map = types.is_map(rows["_headers"].type)
     lists = _cast(rows, "_headers", pa.map_(pa.string(), pa.binary()) if is_map else HEADERS).to_pylist()
     pairs: list[Any] = [one if is_map else [(header["key"], header["value"]) if header else (None, None) for header in one or ()] for one in lists]
     if any(name is None for one in pairs for name, _ in one or ()):
         raise UnwritableError("a header has no key; write a map, or a list of {key, value}", "_headers")
-    return pa.array([encode_headers(one) if one else None for one in pairs], BYTES)
+    return pairs

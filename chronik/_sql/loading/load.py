@@ -72,7 +72,7 @@ class Load:
         schema = given.schema
         has_key = bool(key) or "_key" in schema.names
         key_subject = find_subject(self._source.registry, f"{self._topic}-key") if has_key else None
-        encoder = Encoder(schema, key, key_subject, self.subject, given.is_copy, given.objects)
+        encoder = Encoder(schema, key, key_subject, self.subject, given.is_copy, given.objects, given.foreign)
         if self.subject is None and not given.is_copy:
             check_fits_its_schema(schema)
         if self._exists and self.subject is None and (given.is_copy or "_value" not in schema.names):
@@ -89,6 +89,9 @@ class Load:
                     raise SqlError("failed", f"the records do not fit into the temporary directory ({error}); name another in TMPDIR") from None
                 self.rows += len(rows)
                 progress(self.rows, 0)
+        if encoder.dropped_headers:
+            names = ", ".join(sorted(encoder.dropped_headers))
+            note(f"the new values do not inherit the headers {names}. To keep them, select map_from_entries(_headers) as _headers")
 
     def _check_needs_no_schema(self) -> None:
         """JSON among records with a schema would stop their consumers. A user who may only write cannot look."""

@@ -11,6 +11,7 @@ from pydantic import BaseModel
 from chronik._jobs.client import letters
 from chronik._jobs.client.unfinished import Place, Selection
 from chronik._jobs.dead_letters import Origin, has_content, origin_of, resent
+from chronik._jobs.delays import due_by
 from chronik._jobs.record_ids import identified
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.producer import Producer
@@ -77,7 +78,8 @@ def resend(visit: Changing, body: Stored) -> Response:
 def _resend_letter(client: Client, place: Stored, letter: Record, origin: Origin) -> Response:
     if not letters.has_states(client, origin.group):
         job = letter if has_content(letter) else identified(read_one(client, *origin[:3]), origin.topic, origin.partition)
-        return _write(client, origin.topic, origin.partition, resent(job, origin.group))
+        copy = due_by(resent(job, origin.group), round(1000 * time.time()))
+        return _write(client, origin.topic, origin.partition, copy)
     targets = letters.LetterList(client, origin.group, Selection(topic=place.topic, partition=place.partition, offset=place.offset)).targets()
     done = letters.resend(client, origin.group, targets)
     if done.missing:

@@ -20,7 +20,7 @@ from chronik._formats.json_records import to_json
 from chronik._jobs.client.letters import state_of
 from chronik._jobs.client.unfinished import Place
 from chronik._jobs.dead_letters import MESSAGE_HEADER, RESENT_FOR, origin_of, resent, unmarked
-from chronik._jobs.record_ids import without_id
+from chronik._jobs.headers import Way, passed_on
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
@@ -126,7 +126,7 @@ def _for_editing(record: Record) -> Record:
     """An edited letter is only for its own group, and so is an edited copy of one. Only a letter keeps its id: the others become new values."""
     origin = origin_of(record)
     group = origin.group if origin else (dict(record.headers).get(RESENT_FOR) or b"").decode(errors="replace")
-    edited = record if origin else without_id(record)
+    edited = record if origin else passed_on(record, Way.EDIT)
     return resent(edited, group) if group else unmarked(edited)
 
 

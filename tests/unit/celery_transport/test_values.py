@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 from kombu import Connection
 
 import chronik.celery  # noqa: F401
-from chronik._celery.envelope import Envelope, from_record, to_record
+from chronik._celery.envelope import Envelope, from_record, is_early, to_record
 from chronik._celery.routing import TOPIC, Binding, spot
 from chronik._celery.settings import Names, read_settings
+from chronik._jobs.dead_letters import resent
 from chronik._kafka.records.reader import Record
 
 WORDS = st.lists(st.sampled_from(["a", "b", "a+"]), min_size=1, max_size=4)
@@ -94,3 +95,9 @@ def test_a_record_of_another_client_is_a_task_if_it_has_name_and_id(kombu):
     headers = [("task", b"add"), ("kombu", kombu)]
     assert from_record(Record(0, 1, None, b"[[1, 2], {}, {}]", [*headers, ("id", b"7")]), "queue").is_task
     assert not from_record(Record(0, 1, None, None, headers), "queue").is_task
+
+
+def test_a_resent_task_does_not_wait_for_its_eta_again():
+    task = Record(0, 0, None, b"", [("chronik.deliver.at", b"2027-01-01T00:00:00Z")])
+    now_ms = 1_900_000_000_000
+    assert not is_early(task, now_ms) and is_early(resent(task, "celery.workers"), now_ms)
