@@ -16,7 +16,8 @@ from chronik._clock import monotonic
 from chronik._topics.calls import TIMED_OUT_STATES, Call
 from chronik._topics.handlers import Handler, name_of
 from chronik._topics.hooks import Hook, resumed
-from chronik._topics.record import Record
+from chronik._topics.outbox.attempts import Attempt
+from chronik._topics.record import Record, delivery_of
 from chronik._topics.threads import Threads
 
 Result = TypeVar("Result")
@@ -44,7 +45,25 @@ class Caller:
         self._threads = Threads(threads_max)
         self._reconnecting: asyncio.Task[None] | None = None
 
-    async def call(self, call: Call, value: object, record: Record[Any] | None) -> None:
+    def call(self, call: Call, value: object, record: Record[Any] | None) -> Awaitable[None]:
+        return self._call_inside_hooks(call, value, None) if record is None else self._call_as_attempt(call, value, record)
+
+    async def _call_as_attempt(self, call: Call, value: object, record: Record[Any]) -> None:
+        """End the transactions of `is_new` after the last hook, which may commit them."""
+        attempt = call.attempt = Attempt(delivery_of(record))
+        try:
+            await self._call_inside_hooks(call, value, record)
+        except GeneratorExit:  # the event loop is gone
+            raise
+        except BaseException:
+            if not call.thread_runs:
+                await attempt.aend(has_failed=True, thread_id=call.thread_id)
+            elif self._loop_hooks:
+                await attempt.aend(has_failed=True)
+            raise
+        await attempt.aend(has_failed=False, thread_id=call.thread_id)
+
+    async def _call_inside_hooks(self, call: Call, value: object, record: Record[Any] | None) -> None:
         """Run the hooks and the function. It steps through the hooks itself, because a context manager for each would double their cost.
 
         Raises CancelledError if the end of the worker has cancelled the function, even if a hook swallows that.
@@ -104,11 +123,24 @@ class Caller:
         call.thread_id = threading.get_ident()
         _renew_django_connections()
         try:
-            return self._run_inside_hooks(call, arguments, record, 0)
+            return self._run_as_attempt(call, arguments, record)
         except StopIteration as error:  # a future cannot carry it, and would never end
             raise RuntimeError("the handler raised StopIteration") from error
         finally:
             _renew_django_connections()
+
+    def _run_as_attempt(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> object:
+        """If no hook follows, the attempt ends here, before the thread and its connections serve the next job."""
+        attempt = None if self._loop_hooks else call.attempt
+        try:
+            result = self._run_inside_hooks(call, arguments, record, 0)
+        except BaseException:
+            if attempt is not None:
+                attempt.end(has_failed=True)
+            raise
+        if attempt is not None and not inspect.isawaitable(result):
+            attempt.end(has_failed=False)
+        return result
 
     def _run_inside_hooks(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None, depth: int) -> object:
         if depth < len(self._thread_hooks):

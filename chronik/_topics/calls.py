@@ -17,6 +17,7 @@ from math import inf
 from typing import Any
 
 from chronik._kafka.client.sharing.holdings import Job
+from chronik._topics.outbox.attempts import Attempt
 
 
 class CallState(IntEnum):
@@ -76,6 +77,8 @@ class Call:
     """A plain function delivers its result here."""
     thread_id: int = 0
     """It finds the stack of a plain function that is stuck."""
+    attempt: Attempt | None = None
+    """It follows the transactions of `is_new`, if the function or a hook gets the record."""
 
     @property
     def thread_runs(self) -> bool:

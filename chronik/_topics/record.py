@@ -14,8 +14,8 @@ from chronik._jobs.delays import due_time_ms
 from chronik._jobs.headers import Way, left_out
 from chronik._jobs.record_ids import ID_HEADER, id_of
 from chronik._kafka.records.reader import Record as KafkaRecord
-from chronik._topics.outbox.handled import noting
-from chronik._topics.outbox.using import aquery_in_transaction, query_in_transaction
+from chronik._topics.outbox import attempts
+from chronik._topics.outbox.handled import Entry
 from chronik._topics.times import EPOCH, seconds_of
 
 T = TypeVar("T")
@@ -74,7 +74,8 @@ class Record(Generic[T_co]):
     def is_new(self, *, using: object, keep: float | timedelta = timedelta(days=30)) -> bool:
         """Store the id in your transaction, and return False if the handler's group has stored it before. So effects in that database happen once.
 
-        It is one statement. If another transaction has stored the id, it waits for the end of that one.
+        It is one statement. If another transaction has stored the id, it waits for the end of that one. The commit is durable, whatever
+        PostgreSQL's `synchronous_commit` says. If the handler leaves the transaction open, the worker rolls it back, and the attempt has failed.
 
         Args:
             using: your connection or session, as for `Topic.send`. It must be in the transaction that has the handler's effects.
@@ -84,21 +85,23 @@ class Record(Generic[T_co]):
         Raises:
             TopicError: the connection is in no transaction.
         """
-        ((repeats,),) = query_in_transaction(using, noting, self._row(keep))
-        return not repeats
+        return attempts.store_id(delivery_of(self), using, self._entry(keep))
 
     async def ais_new(self, *, using: object, keep: float | timedelta = timedelta(days=30)) -> bool:
         """`is_new` for coroutines."""
-        ((repeats,),) = await aquery_in_transaction(using, noting, self._row(keep))
-        return not repeats
+        return await attempts.astore_id(delivery_of(self), using, self._entry(keep))
 
-    def _row(self, keep: float | timedelta) -> tuple[str, str, str, float, float]:
+    def _entry(self, keep: float | timedelta) -> Entry:
         if not self.group or not self.id:
             raise ValueError("is_new needs the record of a handler, which has a group and an id; in a test, write Record(value, group=…, id=…)")
         keep_s = float(seconds_of(keep, "keep"))
         if keep_s < _KEEP_S_MIN:
             raise ValueError(f"keep is {keep!r}, but must be at least an hour, and longer than any backup is kept")
-        return self.group, self.topic, self.id, self.timestamp.timestamp(), keep_s
+        return Entry(self.group, self.topic, self.id, self.timestamp.timestamp(), keep_s)
+
+
+def delivery_of(record: Record[object]) -> attempts.Delivery:
+    return record.group, record.topic, record.partition, record.offset, record.timestamp, record.attempt
 
 
 def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt: int = 1, group: str = "") -> Record[T]:

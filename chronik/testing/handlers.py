@@ -25,6 +25,7 @@ from chronik._topics.errors import translated
 from chronik._topics.failures import Decision, Outcome
 from chronik._topics.handlers import Handler, handlers_of
 from chronik._topics.hooks import inside_lifespans
+from chronik._topics.outbox import attempts
 from chronik._topics.record import due_time
 from chronik._topics.running import working
 from chronik._topics.schedules.declaring import rules
@@ -128,11 +129,12 @@ async def run_handlers(functions: Sequence[object], check: bool, timeout_s: floa
     """See `Cluster.run`."""
     failures: list[Decision] = []
     workers = [(_TestScheduleWorker if one in rules else _TestWorker)(one, failures, due_within_s) for one in handlers_of(functions)]
-    async with inside_lifespans(), working(workers):
-        left = await _wait_until_idle(workers, timeout_s)
-        if left:
-            for worker in workers:
-                worker.cancel()
+    with attempts.in_test():
+        async with inside_lifespans(), working(workers):
+            left = await _wait_until_idle(workers, timeout_s)
+            if left:
+                for worker in workers:
+                    worker.cancel()
     if left:
         raise AssertionError(f"after {timeout_s:g} s, {left}") from (failures[-1].error if failures else None)
     dead = [one.error for one in failures if one.outcome == Outcome.DEAD]

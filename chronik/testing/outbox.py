@@ -12,13 +12,14 @@ from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.retries import Backoff, is_retriable
 from chronik._topics.errors import explained
 from chronik._topics.link import link_to
+from chronik._topics.outbox.cursors import is_a
 from chronik._topics.outbox.database import Borrowed, Database, open_database
 from chronik._topics.outbox.lease import Lease
 from chronik._topics.outbox.relay import CLUSTER
 from chronik._topics.outbox.rounds import TopicRelay
 from chronik._topics.outbox.status import refused_rows
 from chronik._topics.outbox.store import Store
-from chronik._topics.outbox.using import connection_of, is_a
+from chronik._topics.outbox.using import connection_of
 
 __tracebackhide__ = True  # as in `cluster`
 

@@ -11,8 +11,9 @@ from typing import Any, Self
 
 from chronik import _extras
 from chronik._topics.errors import TopicError
+from chronik._topics.outbox.cursors import Rows
 from chronik._topics.outbox.tables import CREATE_ADVICE, POSTGRESQL, SQLITE, Dialect, styled
-from chronik._topics.outbox.using import Connection, Rows, is_missing_table
+from chronik._topics.outbox.using import Connection, is_missing_table
 from chronik._topics.outbox.watchdog import Watchdog
 
 STATEMENT_S = 20

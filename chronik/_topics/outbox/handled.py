@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from chronik._topics.outbox.tables import HANDLED, Dialect
+from chronik._topics.outbox.tables import HANDLED, SQLITE, Dialect
 
 if TYPE_CHECKING:
     from chronik._topics.outbox.database import Database
@@ -16,6 +16,12 @@ if TYPE_CHECKING:
 PORTION_ROWS = 5000
 """A transaction looks at no more, so that it keeps no handler waiting."""
 _OF_SOURCE = "group_name = ? and topic = ?"
+HAS_ID = f"select 1 from {HANDLED} where {_OF_SOURCE} and id = ?"
+READ_MARK = "select current_setting('chronik.attempt', true)"
+_WRITE_MARK = "set_config('chronik.attempt', ?, true)"
+_MAKE_DURABLE = "case when current_setting('synchronous_commit') not in ('on', 'remote_apply') then set_config('synchronous_commit', 'on', true) end"
+"""With a weaker setting, a crash or failover could undo the commit of a job that is finished."""
+_DATABASE_FILE = "(select file from pragma_database_list where name = 'main')"
 
 
 class Source(NamedTuple):
@@ -32,11 +38,30 @@ class Condition(NamedTuple):
     parameters: Sequence[object] = ()
 
 
-def noting(dialect: Dialect) -> str:
-    """The statement of `is_new`. It takes group, topic, id, the record's time and the time to keep it, and returns how often the id came before."""
-    return f"""insert into {HANDLED} as own (group_name, topic, id, sent, keep, seen) values (?, ?, ?, ?, ?, {dialect.now_s})
+class Entry(NamedTuple):
+    """What `is_new` stores."""
+
+    group: str
+    topic: str
+    id: str
+    sent_s: float
+    keep_s: float
+    mark: str = ""
+    """The name of the handler's attempt. PostgreSQL keeps it until the transaction ends, or the id is rolled back."""
+
+    @property
+    def key(self) -> tuple[str, str, str]:
+        return self.group, self.topic, self.id
+
+    def upsert(self, dialect: Dialect) -> tuple[str, Sequence[object]]:
+        """Return the statement and its parameters. Its row begins with how often the id came before, and SQLite's file."""
+        statement = f"""insert into {HANDLED} as own (group_name, topic, id, sent, keep, seen) values (?, ?, ?, ?, ?, {dialect.now_s})
         on conflict (group_name, topic, id) do update set repeats = own.repeats + 1, keep = excluded.keep, seen = excluded.seen
         returning repeats"""
+        parameters = (*self.key, self.sent_s, self.keep_s)
+        if dialect is SQLITE:
+            return f"{statement}, {_DATABASE_FILE}", parameters
+        return f"{statement}, null, {_WRITE_MARK}, {_MAKE_DURABLE}", (*parameters, self.mark)
 
 
 class Handled:

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 
 from chronik._topics.errors import TopicError
-from chronik._topics.outbox import autocommit
+from chronik._topics.outbox import autocommit, cursors
+from chronik._topics.outbox.cursors import Parameters, Rows, is_a
 from chronik._topics.outbox.tables import CREATE_ADVICE, DIALECTS, INSERT, POSTGRESQL, SQLITE, Dialect, NewRow, styled
 
 Result = TypeVar("Result")
-Parameters = Sequence[Sequence[object]]
-"""Those of each execution of a statement. Empty: it runs once, and has none."""
-Rows = list[Sequence[Any]]
-Query = Callable[[Dialect], str]
+Query = Callable[[Dialect], tuple[str, Sequence[object]]]
+"""Returns a statement that has rows, and its parameters."""
 
 _SUPPORTED = "Django's connection, a session or connection of SQLAlchemy, or a connection of psycopg, psycopg2, asyncpg, sqlite3 or aiosqlite"
 _ASYNC_SESSIONS = ("sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection")
@@ -69,16 +68,17 @@ async def ainsert(using: object, rows: Sequence[NewRow]) -> None:
     await _run_async(using, insert, _insert_with_driver, rows)
 
 
-def query_in_transaction(using: object, query: Query, parameters: Sequence[object]) -> Rows:
+def query_in_transaction(using: object, query: Query) -> Rows:
     """Run a statement that must not commit by itself, and return its rows."""
     found = transaction_of(using)
     _refuse_autocommit(found.is_autocommit())
+    statement, parameters = query(found.dialect)
     with _advised():
-        return found.execute(query(found.dialect), [parameters])
+        return found.execute(statement, [parameters])
 
 
-async def aquery_in_transaction(using: object, query: Query, parameters: Sequence[object]) -> Rows:
-    return await _run_async(using, query_in_transaction, _query_with_driver, query, parameters)
+async def aquery_in_transaction(using: object, query: Query) -> Rows:
+    return await _run_async(using, query_in_transaction, _query_with_driver, query)
 
 
 async def _run_async(using: Any, blocking: Callable[..., Result], with_driver: Callable[..., Awaitable[Result]], *arguments: object) -> Result:
@@ -87,7 +87,7 @@ async def _run_async(using: Any, blocking: Callable[..., Result], with_driver: C
         using = using()
     if is_a(using, *_ASYNC_SESSIONS):
         return cast("Result", await using.run_sync(blocking, *arguments))
-    if _is_django(using):
+    if is_django(using):
         from asgiref.sync import sync_to_async
 
         return await sync_to_async(blocking)(using, *arguments)  # on the thread of Django's other queries
@@ -100,24 +100,19 @@ async def _run_async(using: Any, blocking: Callable[..., Result], with_driver: C
 
 
 async def _insert_with_driver(using: Any, rows: Sequence[NewRow]) -> None:
-    if is_a(using, "psycopg", "AsyncConnection"):
-        async with using.cursor() as cursor:
-            await cursor.executemany(styled(INSERT, "format"), rows)
-    elif is_a(using, "asyncpg", "Connection"):
+    if is_a(using, "asyncpg", "Connection"):
         await using.executemany(styled(INSERT, "numeric_dollar"), rows)
     else:
-        await using.executemany(INSERT, rows)
+        await cursors.execute_many_async(using, INSERT, rows)
 
 
-async def _query_with_driver(using: Any, query: Query, parameters: Sequence[object]) -> Rows:
+async def _query_with_driver(using: Any, query: Query) -> Rows:
+    statement, parameters = query(SQLITE if is_a(using, "aiosqlite", "Connection") else POSTGRESQL)
     if is_a(using, "asyncpg", "Connection"):
         _refuse_autocommit(not using.is_in_transaction())
-        return list(await using.fetch(styled(query(POSTGRESQL), "numeric_dollar"), *parameters))
-    _refuse_autocommit(autocommit.of_driver(using))
-    statement = query(SQLITE) if is_a(using, "aiosqlite", "Connection") else styled(query(POSTGRESQL), "format")
-    async with using.cursor() as cursor:
-        await cursor.execute(statement, parameters)
-        return _as_sequences(await cursor.fetchall())
+        return list(await using.fetch(styled(statement, "numeric_dollar"), *parameters))
+    _refuse_autocommit(await autocommit.of_async_driver(using))
+    return await cursors.query_on_async_cursor(using, statement, parameters)
 
 
 def _refuse_autocommit(is_autocommit: bool) -> None:
@@ -128,16 +123,16 @@ def _refuse_autocommit(is_autocommit: bool) -> None:
 def transaction_of(using: Any) -> Connection:
     """`connection_of` for a write that must commit with the caller's. Raises TopicError if it is known that it would not."""
     found = connection_of(using)
-    if _is_django(using):
-        _check_atomic_block(_of_django(using))
+    if is_django(using):
+        _check_atomic_block(of_django(using))
     return found
 
 
 def connection_of(using: Any) -> Connection:
     """Raises TypeError for anything but a blocking connection to a supported database."""
-    if _is_django(using):
-        using = _of_django(using)
-        return Connection(_dialect(using.vendor), partial(_execute_on_cursor, using, "format"), using.get_autocommit)
+    if is_django(using):
+        using = of_django(using)
+        return Connection(_dialect(using.vendor), partial(cursors.execute, using), using.get_autocommit)
     if is_a(using, "sqlalchemy.orm", "scoped_session"):
         using = using()
     if is_a(using, "sqlalchemy.orm", "Session"):
@@ -147,26 +142,22 @@ def connection_of(using: Any) -> Connection:
     if is_a(using, "sqlalchemy", "Connection"):
         return Connection(_dialect(using.dialect.name), partial(_execute_with_sqlalchemy, using), partial(autocommit.of_sqlalchemy, using))
     if is_a(using, "psycopg", "Connection") or is_a(using, "psycopg2.extensions", "connection"):
-        return Connection(POSTGRESQL, partial(_execute_on_cursor, using, "format"), partial(autocommit.of_driver, using))
+        return Connection(POSTGRESQL, partial(cursors.execute, using), partial(autocommit.of_blocking_driver, using))
     if is_a(using, "sqlite3", "Connection"):
-        return Connection(SQLITE, partial(_execute_on_cursor, using, "qmark"), partial(autocommit.of_driver, using))
+        return Connection(SQLITE, partial(cursors.execute, using), partial(autocommit.of_blocking_driver, using))
     if any(is_a(using, *kind) for kind in (_ASYNC_SESSIONS, _ASYNC_SCOPED, *_ASYNC_DRIVERS)):
         raise TypeError(f"a {_class_of(using)} is asynchronous; call asend or ais_new, or pass a blocking connection")
     raise TypeError(f"the outbox needs the connection of your transaction, not a {_class_of(using)}; pass {_SUPPORTED}")
 
 
-def is_a(found: object, module: str, *classes: str) -> bool:
-    return module in sys.modules and isinstance(found, tuple(getattr(sys.modules[module], name) for name in classes))
-
-
-def _is_django(using: object) -> bool:
+def is_django(using: object) -> bool:
     """A text is the alias of a database, as in Django's own `using`."""
     is_alias = isinstance(using, str) and "django.db" in sys.modules and "://" not in using
     is_proxy = is_a(using, "django.utils.connection", "ConnectionProxy")
     return is_alias or is_proxy or is_a(using, "django.db.backends.base.base", "BaseDatabaseWrapper")
 
 
-def _of_django(using: Any) -> Any:
+def of_django(using: Any) -> Any:
     return sys.modules["django.db"].connections[using] if isinstance(using, str) else using
 
 
@@ -185,20 +176,6 @@ def _check_atomic_block(own: Any) -> None:
 def _execute_with_sqlalchemy(connection: Any, statement: str, parameters: Parameters) -> Rows:
     result = connection.exec_driver_sql(styled(statement, connection.dialect.paramstyle), list(map(tuple, parameters)) or None)
     return list(result) if result.returns_rows else []
-
-
-def _execute_on_cursor(connection: Any, style: str, statement: str, parameters: Parameters) -> Rows:
-    with closing(connection.cursor()) as cursor:
-        if len(parameters) > 1:
-            cursor.executemany(styled(statement, style), parameters)
-        else:
-            cursor.execute(styled(statement, style), *parameters)
-        return _as_sequences(cursor.fetchall() if cursor.description else [])
-
-
-def _as_sequences(rows: Iterable[Any]) -> Rows:
-    """The application may have asked its driver for dicts."""
-    return [list(row.values()) if isinstance(row, dict) else row for row in rows]
 
 
 def _dialect(name: str) -> Dialect:

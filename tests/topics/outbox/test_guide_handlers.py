@@ -59,5 +59,5 @@ def test_the_handlers_have_their_effects_once_until_a_replay(kafka, postgres, tm
         connection.execute("insert into chronik_outbox (topic, key, value, headers) select topic, key, value, headers from chronik_outbox")
     assert effects_after(orders=2, payments=4, invoices=1) == (1, 2)
     run(*printed("outbox forget"))
-    run(*printed("group reset"))
+    run(*printed("group reset billing --to-time 2026-03-01T09"))
     assert effects_after(orders=2, payments=4, invoices=2) == (2, 2)

@@ -1,16 +1,21 @@
 """`Record.is_new` with each driver: it is true once, and its row is part of the caller's transaction."""
 
+import re
 import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
+from uuid import NAMESPACE_OID, uuid5
 
 import aiosqlite
 import asyncpg
 import psycopg
 import psycopg2
+import psycopg2.extras
 import pytest
 import sqlalchemy as sa
 from sqlalchemy import orm
@@ -18,6 +23,7 @@ from sqlalchemy.ext import asyncio as sa_async
 
 import chronik
 from tests.processes import wait_until
+from tests.topics.outbox.support import Shop, server
 from tests.topics.outbox.test_using import asynchronous_connections, blocking_connections, engine_of
 
 pytestmark = pytest.mark.slow
@@ -64,6 +70,92 @@ async def test_a_connection_of_asyncpgs_pool(shop):
         for expected in (True, False):
             async with connection.transaction():
                 assert await record_of().ais_new(using=connection) is expected
+
+
+ROW_FACTORIES = [psycopg.rows.scalar_row, psycopg.rows.namedtuple_row, psycopg.rows.class_row(int), psycopg.rows.kwargs_row(dict)]
+MODES = [(is_pipeline, autocommit) for is_pipeline in (False, True) for autocommit in (False, True)]
+numbers = chronik.Topic("numbers", int)
+
+
+@pytest.mark.parametrize(("is_pipeline", "autocommit"), MODES)
+def test_each_mode_of_psycopg(shop, is_pipeline, autocommit):
+    choices = [{"row_factory": one} for one in ROW_FACTORIES] + [{"cursor_factory": one} for one in (psycopg.ClientCursor, psycopg.RawCursor)]
+    for number, options in enumerate(choices):
+        with psycopg.connect(shop.url, autocommit=autocommit, **options) as connection, connection.pipeline() if is_pipeline else nullcontext():
+            if autocommit:
+                connection.execute("select 1")
+                with pytest.raises(chronik.TopicError, match=NO_TRANSACTION):
+                    record_of().is_new(using=connection)
+            for expected in (True, False):
+                with connection.transaction():
+                    numbers.send(1, using=connection)
+                    assert record_of(str(number)).is_new(using=connection) is expected
+    assert (rows(shop), shop.count()) == (len(choices), 2 * len(choices))
+
+
+@pytest.mark.parametrize(("is_pipeline", "autocommit"), MODES)
+async def test_each_asynchronous_mode_of_psycopg(shop, is_pipeline, autocommit):
+    cursors = (psycopg.AsyncClientCursor, psycopg.AsyncRawCursor)
+    choices = [{"row_factory": one} for one in ROW_FACTORIES] + [{"cursor_factory": one} for one in cursors]
+    for number, options in enumerate(choices):
+        connection = await psycopg.AsyncConnection.connect(shop.url, autocommit=autocommit, **options)
+        async with connection, connection.pipeline() if is_pipeline else nullcontext():
+            if autocommit:
+                await connection.execute("select 1")
+                with pytest.raises(chronik.TopicError, match=NO_TRANSACTION):
+                    await record_of().ais_new(using=connection)
+            for expected in (True, False):
+                async with connection.transaction():
+                    await numbers.asend(1, using=connection)
+                    assert await record_of(str(number)).ais_new(using=connection) is expected
+    assert (rows(shop), shop.count()) == (len(choices), 2 * len(choices))
+
+
+def test_each_cursor_of_psycopg2(shop):
+    for factory in (psycopg2.extras.DictCursor, psycopg2.extras.RealDictCursor, psycopg2.extras.NamedTupleCursor):
+        with closing(psycopg2.connect(shop.url, cursor_factory=factory)) as connection:
+            assert [record_of().is_new(using=connection) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.parametrize("factory", [sqlite3.Row, lambda cursor, row: row[0], lambda cursor, row: object()])
+async def test_each_row_factory_of_sqlite(tmp_path, factory):
+    Shop(f"sqlite:///{tmp_path}/shop.db")
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
+        connection.row_factory = factory
+        assert [record_of().is_new(using=connection) for _ in range(2)] == [True, False]
+    async with aiosqlite.connect(tmp_path / "shop.db") as connection:
+        connection.row_factory = factory
+        assert [await record_of().ais_new(using=connection) for _ in range(2)] == [True, False]
+
+
+def test_a_commit_outlasts_a_crash_of_a_database_that_does_not_wait_for_its_disk():
+    with server("synchronous_commit=off", "wal_writer_delay=10s", "autovacuum=off") as postgres:
+        shop = Shop(postgres.url())
+        shop.execute("checkpoint")
+        with psycopg.connect(shop.url) as connection:
+            for number in range(20):
+                assert record_of(str(number)).is_new(using=connection)
+                connection.commit()
+        postgres.kill()
+        postgres.start()
+        assert rows(shop) == 20
+
+
+@pytest.mark.parametrize("setting", ["off", "local", "remote_write", "on", "remote_apply"])
+def test_only_its_own_transaction_gets_a_stronger_setting(shop, setting):
+    with psycopg.connect(shop.url, options=f"-c synchronous_commit={setting}") as connection:
+        assert record_of().is_new(using=connection)
+        assert connection.execute("show synchronous_commit").fetchone() == ("remote_apply" if setting == "remote_apply" else "on",)
+        connection.commit()
+        assert connection.execute("show synchronous_commit").fetchone() == (setting,)
+
+
+def test_the_guides_derived_ids_differ_for_each_group_topic_and_id():
+    (recipe,) = re.findall(r"^own_id = (.*)$", (Path(__file__).parents[3] / "docs/guides/handling-once.md").read_text(), re.MULTILINE)
+    first = record_of("x" * 255)
+    records = [first, replace(first, offset=7), replace(first, group="mail"), replace(first, topic="refunds"), replace(first, id="2")]
+    ids = [str(eval(recipe, {"record": one, "uuid5": uuid5, "NAMESPACE_OID": NAMESPACE_OID})) for one in records]
+    assert ids[0] == ids[1] and len(set(ids)) == 4 and len(ids[0]) <= 255
 
 
 def test_an_id_counts_within_its_group_and_topic(any_shop):

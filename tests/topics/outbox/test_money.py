@@ -205,6 +205,7 @@ def test_each_balance_is_exact(cluster, postgres, shop, tmp_path, monkeypatch, p
     (total,) = shop.execute("select count(*) from committed")[0]
     by_group = shop.execute("select count(*), sum(repeats) > 0 from chronik_outbox_handled group by group_name")
     assert by_group == [(total, True)] * 2 and scene.resent
+    assert "has returned without committing" in (tmp_path / "workers.log").read_text()
     assert "Traceback" not in (tmp_path / "relays.log").read_text()
     shop.execute("update chronik_outbox_handled set seen = seen - keep")
     assert f"deleted: {2 * total}" in outbox("prune", shop.url, cluster=scene.url)
