@@ -259,7 +259,7 @@ async def test_other_databases_and_objects_are_refused_by_name(monkeypatch):
             numbers.send(1, using=wrong)
     with sa.create_engine("sqlite://").connect() as connection, pytest.raises(TypeError, match="asend needs an asynchronous connection"):
         await numbers.asend(1, using=connection)
-    monkeypatch.setattr(using, "_is_django", lambda _: True)
+    monkeypatch.setattr(using, "is_django", lambda _: True)
     with pytest.raises(TypeError, match="but this database is mysql"):
         numbers.send(1, using=SimpleNamespace(vendor="mysql"))
 
