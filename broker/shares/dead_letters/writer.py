@@ -78,7 +78,7 @@ class DeadLetterWriter:
     async def _write(self, queue: Queue) -> None:
         context, source = self._context, queue.partition
         runs = list(islice(queue.ledger.waiting.dead_runs(), LETTERS_MAX))
-        await self._cluster.metadata.wait()  # the group may just have got a dead-letter topic
+        await self._cluster.sync_metadata()  # the group may just have got a dead-letter topic
         settings, stop = context.settings(queue.group), runs[-1].stop
         if settings.dead_letter_topic:
             if runs[0].first < source.log_start_offset:

@@ -85,7 +85,7 @@ class Dispatch:
 
     def _step(self, only_new: bool) -> int:
         """Take one step, and return its cost. It is 0 if nothing more can be done now."""
-        queue, ledger, loader = self._queue, self._ledger, self._queue.loader
+        queue, ledger = self._queue, self._ledger
         if self._free_locks() <= 0 or (ledger.waiting.dead and queue.is_overfull()):
             queue.is_blocked = True
             return 0
@@ -98,10 +98,8 @@ class Dispatch:
         if only_new and run.was_delivered:
             ledger.hide_retries()
             return 1
-        window = loader.find(run.first)
-        if window is not None:
-            return self._hand_out(run, window)
-        return loader.maybe_read_old(run)
+        window = queue.loader.find(run.first)
+        return queue.loader.maybe_read_old(run) if window is None else self._hand_out(run, window)
 
     def _hand_out(self, run: Run, window: Window) -> int:
         """Take a step towards locking the beginning of `run`."""

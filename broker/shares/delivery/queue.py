@@ -28,7 +28,7 @@ from broker.shares.reading.loader import READS_MAX, Loader
 from broker.shares.reading.window import Window
 from broker.shares.state.cancelled_locks import CancelledLocks
 from broker.shares.state.ledger import Ledger
-from broker.shares.state.stalls import StallTimers
+from broker.shares.state.stalls import StallTimer
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import RECLAIM_MS
 
@@ -64,12 +64,18 @@ class Queue:
         self.waiters = owner.waiters
         self.ledger = Ledger(stored, owner.context.counts if self.has_members else Counter())
         self.loader = Loader(owner.partition, owner.context, owner.waiters.wake, self.window_type)
-        self.intake = Intake(group, self.ledger, self.loader, partial(owner.room, self.ledger, self.has_members), partial(owner.write, group))
+        self._replicate = partial(owner.write, group)
+        self.intake = Intake(group, self.ledger, self.loader, partial(owner.room, self.ledger, self.has_members), self._replicate)
         self.scheduler = Scheduler(self.ledger)
         self.lease: TokenLease | None = None
         """The queue has a lease only while its group has a rate."""
         self.cancelled_locks = CancelledLocks()
-        self.stalls = StallTimers()
+        self.unmoved_timer = StallTimer()
+        """It runs while due jobs exist and none makes progress."""
+        self.renewing_timer = StallTimer()
+        """It runs while members only renew their locks."""
+        self.blocked_key_timer = StallTimer()
+        """It runs while the same job waits for a slot of its key."""
         self.identity = object()
         """The node's `ReasonCache` knows the queue by this key, which does not keep the queue alive."""
         self.open = False
@@ -91,7 +97,6 @@ class Queue:
         """The windows were last used at this time."""
         self.looked_ms = 0
         """The queue has last looked for due jobs at this wall time."""
-        self._owner = owner
         self._ask_for_tokens = ask_for_tokens
         self._reclaim_until_ms = 0
         self._tick_ms = 0
@@ -152,8 +157,7 @@ class Queue:
         """Choose the scheduler and the lease that the limits need."""
         self.drop_old_limits(limits)
         if limits.keys is not None and self.scheduler.rule is None:
-            write = partial(self._owner.write, self.group)
-            self.scheduler = KeyScheduler(self.group, limits.keys, self.ledger, self.loader, self.intake, write, self.waiters.wake)
+            self.scheduler = KeyScheduler(self.group, limits.keys, self.ledger, self.loader, self.intake, self._replicate, self.waiters.wake)
         if limits.rate is not None and self.lease is None:
             self.lease = TokenLease(self.group, self.partition, self.context, self._ask_for_tokens, self.waiters.wake)
 
@@ -214,7 +218,7 @@ class Queue:
     def write(self, done: Callable[[ErrorCode], None] | None = None) -> None:
         """Replicate the changes of the ledger. `done` gets the result."""
         self.scheduler.free_slots()
-        self._owner.write(self.group, done)
+        self._replicate(done)
 
     def publish(self, done: Callable[[ErrorCode], None] | None = None) -> None:
         """Replicate the changes of the ledger, and wake the fetches that they may help."""

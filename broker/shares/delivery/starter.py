@@ -68,7 +68,7 @@ class QueueStarter:
         try:
             coordinator = self._cluster.coordinator_of(group, self._context.image())
             initial_partitions = await self._reads.ask(coordinator, (group, partition.topic_id))
-            await self._cluster.metadata.wait()
+            await self._cluster.sync_metadata()
             offset = max(await self._first_offset(partition, group, arrival), partition.log_start_offset)
             if partition.index >= initial_partitions:  # producers may find an added partition before the members do (KAFKA-20742)
                 offset = 0  # what was deleted meanwhile counts as lost

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import NamedTuple
 
 from broker.partition.runs import Run
 from broker.shares.base.context import UNORDERED
@@ -15,13 +14,8 @@ KEYS_PER_STEP = 500
 KEYS_PER_COST = 5
 
 
-class Found(NamedTuple):
-    """The result of one step."""
-
-    keys: list[bytes | None]
-    """These are the keys of consecutive offsets. None stands for an offset without a record."""
-    cost: int
-    """It is 0 if the step has to wait for the loader."""
+Found = tuple[list[bytes | None], int]
+"""A step finds the keys of consecutive offsets, with None where there is no record. Its cost follows, and is 0 if it has to wait for the loader."""
 
 
 def read_keys(group: str, loader: Loader, first: int, stop: int) -> Found:
@@ -29,7 +23,7 @@ def read_keys(group: str, loader: Loader, first: int, stop: int) -> Found:
     window = loader.find(first)
     if window is not None:
         return _from_window(group, loader, window, first, min(stop, window.stop, first + KEYS_PER_STEP))
-    return Found([], loader.maybe_read_old(Run(first, stop)))
+    return [], loader.maybe_read_old(Run(first, stop))
 
 
 def _from_window(group: str, loader: Loader, window: Window, first: int, stop: int) -> Found:
@@ -47,7 +41,7 @@ def _from_window(group: str, loader: Loader, window: Window, first: int, stop: i
             cost += loader.open(window, place)
             if place not in window.opened:
                 break
-    return Found(keys, cost + -(-len(keys) // KEYS_PER_COST))
+    return keys, cost + -(-len(keys) // KEYS_PER_COST)
 
 
 def _from_batch(group: str, loader: Loader, batch: OpenBatch | None, first: int, stop: int) -> list[bytes | None]:

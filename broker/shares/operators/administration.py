@@ -68,7 +68,7 @@ class ShareAdministration:
             await called_back(lambda done: self._cluster.coordinators.machine(group_id).delete_group(group_id, done, done))
 
     async def _clear(self, group_id: str, topic_ids: list[bytes]) -> None:
-        await self._cluster.metadata.wait()  # a partition that was just added may have state, too
+        await self._cluster.sync_metadata()  # a partition that was just added may have state, too
         image = self._image()
         topics = [image.trash[one].topic if one in image.trash else image.topics_by_id.get(one) for one in topic_ids]
         partitions = [partition.group_id for topic in topics if topic is not None for partition in topic.partitions]

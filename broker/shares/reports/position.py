@@ -60,9 +60,9 @@ def position_of(queue: Queue) -> Position:
     stalled_ms = STALLED_LOCKS * settings.lock_ms
     is_held_back = obstacle in (Obstacle.PAUSED, Obstacle.RATE_LIMIT)
     should_move = jobs.unfinished > jobs.resting and not is_held_back
-    unmoved_ms = queue.stalls.moves.measure(ledger.moves, should_move, now_ms)
+    unmoved_ms = queue.unmoved_timer.measure(ledger.moves, should_move, now_ms)
     first_parked = list(islice(ledger.waiting.parked_runs(), 1))
-    blocked_ms = queue.stalls.blocked_key.measure(queue.scheduler.key_queues.blocking_offset(), jobs.behind_key > 0, now_ms)
+    blocked_ms = queue.blocked_key_timer.measure(queue.scheduler.key_queues.blocking_offset(), jobs.behind_key > 0, now_ms)
     due_offset = min([ledger.end_offset, *(run.first for run in (*ready, *first_parked) if not run.due_ms)])
     return Position(
         start_offset=max(min(ledger.end_offset, ledger.waiting.first_offset, *ledger.runs), partition.log_start_offset),
@@ -116,7 +116,7 @@ def _obstacle_of(queue: Queue) -> str:
 
 def _long_running_offset(queue: Queue, lock_ms: int, now_ms: int) -> int:
     oldest = queue.ledger.oldest_lock()
-    only_renewed_ms = queue.stalls.unlocks.measure(queue.ledger.unlocks, oldest is not None, now_ms)
+    only_renewed_ms = queue.renewing_timer.measure(queue.ledger.unlocks, oldest is not None, now_ms)
     if oldest is None:
         return -1
     all_hang = only_renewed_ms > STALLED_LOCKS * lock_ms + queue.call_timeout_ms

@@ -180,7 +180,7 @@ class RetentionHolds:
         context = self._context
         try:
             if needs_settings:
-                await self._cluster.metadata.wait()
+                await self._cluster.sync_metadata()
             absent = await self._find_user(partition.topic_id, self._absent_holders(partition))
         except KafkaError as error:
             context.troubles.report(WAITING, f"expired records of {partition.topic} are not deleted, because a share group may hold them: {error}")

@@ -1,4 +1,4 @@
-"""Timers that show for how long a queue has stood still. They advance only when its position is reported. Pure."""
+"""Measures for how long a queue has stood still. A timer advances only when the queue's position is reported. Pure."""
 
 from __future__ import annotations
 
@@ -15,15 +15,3 @@ class StallTimer:
             self._since_ms = now_ms
         self._count = count if should_grow else None
         return now_ms - self._since_ms
-
-
-class StallTimers:
-    """The timers of one queue."""
-
-    def __init__(self) -> None:
-        self.moves = StallTimer()
-        """It runs while due jobs exist and none makes progress."""
-        self.unlocks = StallTimer()
-        """It runs while members only renew their locks."""
-        self.blocked_key = StallTimer()
-        """It runs while the same job waits for a slot of its key."""

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import EXPIRED
-from broker.shares.base.metadata_sync import MetadataSync
 from broker.shares.delivery.counts import JobCounts
 from broker.shares.reading.open_batch import OpenBatch
 from chronik._jobs.delays import DELIVER_AT
@@ -31,7 +31,7 @@ def test_a_late_start_has_current_settings_and_skips_nothing_since_the_first_fet
     bench = Bench({"share.auto.offset.reset": "latest"})
     bench.produce()
     member = bench.join()
-    monkeypatch.setattr(MetadataSync, "wait", cut_off)
+    monkeypatch.setattr(Cluster, "sync_metadata", cut_off)
     assert not member.fetch()
     bench.produce()
     bench.configure({"share.auto.offset.reset": reset})
@@ -45,7 +45,7 @@ def test_nothing_is_dropped_while_the_settings_may_be_stale(monkeypatch):
     bench.produce(2)
     member = bench.join()
     member.fetch()
-    monkeypatch.setattr(MetadataSync, "wait", cut_off)
+    monkeypatch.setattr(Cluster, "sync_metadata", cut_off)
     member.acknowledge((0, 1, Verdict.REJECT, Verdict.RELEASE))
     bench.wait(8000)
     bench.configure({"errors.deadletterqueue.topic.name": "dlq.g", "share.retention.hold.enable": "true"})

@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.shares.base.metadata_sync import MetadataSync
+from broker.shares.base.cluster import Cluster
 from chronik._jobs.queries import LetterAction
 from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -111,7 +111,7 @@ def test_nothing_is_deleted(obstacle, monkeypatch):
     bench = Bench(HOLD, BY_TIME | ({"share.group.id": "other"} if obstacle == "a holder to come" else {}), OFTEN)
     bench.call(group_settings("other", HOLD))
     work(bench)
-    monkeypatch.setattr(MetadataSync, "wait", wait)
+    monkeypatch.setattr(Cluster, "sync_metadata", wait)
     monkeypatch.setattr("broker.shares.retention.holds.is_finalized", lambda *_: obstacle != "not finalized")
     if obstacle == "a second holder":
         reset(bench, "other")
