@@ -26,13 +26,13 @@ class CallState(IntEnum):
     RUNNING = auto()
     """Its task decodes the value, or runs the hooks and the function."""
     OVERDUE = auto()
-    """It has passed the handler's timeout. A coroutine has been cancelled, and has some time to clean up."""
+    """It has passed the handler's timeout. A coroutine has been cancelled, and has some time to clean up. A plain function runs on."""
     STUCK = auto()
-    """It has outlasted that time, too. It no longer counts against `concurrency`, and the process is unhealthy."""
+    """It has outlasted that time, too, and the process is unhealthy. Up to `concurrency` such calls leave their places to others."""
     ABANDONED = auto()
-    """The end of the worker has cancelled its task. Its job goes back when its thread ends."""
+    """The end of the worker has cancelled its task. Its job goes back when its thread ends. This state is final."""
     ENDED = auto()
-    """Its job has a verdict."""
+    """Its job has a verdict. A call that returns is accepted, even if it was overdue or stuck."""
 
 
 class CallEvent(IntEnum):
@@ -61,7 +61,7 @@ TIMED_OUT_STATES = (CallState.OVERDUE, CallState.STUCK)
 
 @dataclass(eq=False, slots=True)
 class Call:
-    """A call is one run of a handler's function, with its hooks, for one job."""
+    """A call is one execution of a handler's function, with its hooks, for one job."""
 
     job: Job
     state: CallState = CallState.RUNNING
@@ -78,7 +78,7 @@ class Call:
     thread_id: int = 0
     """It finds the stack of a plain function that is stuck."""
     attempt: Attempt | None = None
-    """It follows the transactions of `is_new`, if the function or a hook gets the record."""
+    """It follows the database transactions of `Record.is_new`, if the function or a hook gets the record. It counts no attempts."""
 
     @property
     def thread_runs(self) -> bool:
@@ -92,7 +92,7 @@ class Calls:
         self.tasks: dict[Call, asyncio.Task[None]] = {}
         """The worker keeps each call here while its task runs."""
         self._lingering: set[Call] = set()
-        """These are neither running nor ended. They are rare, so `stuck` is cheap."""
+        """These are overdue, stuck or abandoned. They are rare, so `stuck` is cheap."""
 
     def advance(self, call: Call, event: CallEvent) -> None:
         """Raises KeyError if the event cannot happen in the call's state."""

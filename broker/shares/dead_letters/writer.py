@@ -1,6 +1,7 @@
 """Writes the jobs that share groups have given up to their dead-letter topics, one batch at a time for the node.
 
-A job is finished only when its letter is committed, so a letter can be repeated but not lost. While the topic cannot be used, the jobs wait.
+A job is finished only when its letter is committed, so a failure can repeat a letter but not lose it. While the topic cannot be used, the jobs wait.
+A job whose record is deleted meanwhile gets no letter.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ class PartitionQueues:
         return len(self.queues) >= GROUPS_MAX or self.context.overfull
 
     def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None], unfinished: RunTable | None = None) -> None:
-        """Let a group begin at `offset`. It gets no records until that is committed: the next leader could choose a later one. Raises KafkaError."""
+        """Let a group begin at `offset`. It gets no job before the commit, or the next leader could choose a later start. Raises KafkaError."""
         if group not in self.queues and self.is_full:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
         self._remove(group)

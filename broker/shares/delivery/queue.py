@@ -79,7 +79,7 @@ class Queue:
         self.identity = object()
         """The node's `ReasonCache` knows the queue by this key, which does not keep the queue alive."""
         self.open = False
-        """The start offset is committed, and the queue was neither replaced nor deposed."""
+        """The queue may deliver: its start offset is committed, and it was neither replaced nor deposed."""
         self.inherited = False
         """The queue comes from an earlier leader, and no member that prefetches has reached this one yet."""
         self.letters_fail = False

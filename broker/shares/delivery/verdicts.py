@@ -59,10 +59,10 @@ def _keep_reasons(queue: Queue, acknowledgements: Sequence[Acknowledgement]) -> 
         if not one.reason:
             continue
         text = shortened(one.reason).encode()
-        dead = [run for run in queue.ledger.waiting.between(one.first, one.stop) if run.cause]
-        for run in dead:
+        dying = [run for run in queue.ledger.waiting.between(one.first, one.stop) if run.cause]
+        for run in dying:
             queue.context.reasons.add(queue.identity, range(run.first, run.stop), text)
-        if not dead:
+        if not dying:
             queue.context.tracebacks.add(queue.identity, range(one.first, one.stop), text)
 
 

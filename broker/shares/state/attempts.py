@@ -1,7 +1,7 @@
 """Decides what the end of a lock costs an unfinished job: whether it counts as a failed attempt, and when the job is due again. Pure.
 
 For Kafka's clients each delivery counts, and the group's limit gives a job up. A member that counts calls applies its own limit, and only the calls
-that have failed or crashed count (docs/adr/0136).
+that have failed count, and those that have crashed after BEGIN (docs/adr/0136).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Cause(IntEnum):
 
 
 class Lock(NamedTuple):
-    """A member's hold on the run that begins at `first`. It exists only on the leader."""
+    """A member's exclusive right to the run that begins at `first`. It exists only on the leader."""
 
     first: int
     until_ms: int
@@ -45,7 +45,10 @@ class LockOutcome(NamedTuple):
 
 
 def new_lock(run: Run, until_ms: int, prefetches: bool, counts_calls: bool, now_ms: int) -> Lock:
-    """A member that prefetches must learn when to send BEGIN. Unless it counts calls, only a first delivery that counts can show that."""
+    """Return the lock of a delivery. If the member prefetches, its loss counts only after BEGIN.
+
+    The exception is a first delivery to a member that does not count calls: only a higher delivery count can tell it to send BEGIN next time.
+    """
     counts = not counts_calls and (not prefetches or run.deliveries == 0)
     return Lock(run.first, until_ms, counts, counts_calls, now_ms)
 

@@ -9,9 +9,9 @@ from broker.shares.state.acknowledgements import Acknowledgement
 
 
 class CancelledLocks:
-    """Drops the final verdicts on cancelled jobs until their locks would have ended. A refusal would fail the other jobs of the request, too.
+    """Drops the final verdicts on cancelled jobs until their locks would have ended, because a refusal fails all verdicts for the partition.
 
-    A renewal is still refused, which tells a worker to drop a job that it has not begun.
+    A renewal is still refused. The worker then repeats each verdict alone, and drops the refused job unless its call has begun.
     """
 
     def __init__(self) -> None:

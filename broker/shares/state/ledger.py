@@ -48,7 +48,7 @@ class Ledger:
         self.totals = copy(stored.totals)
         self.history = LetterHistory(stored.history)
         self.waiting = stored.runs.copy()
-        """These runs are delayed, parked or dying."""
+        """These runs are delayed, parked or dying. It is not `JobState.WAITING`: ready runs are in `runs`."""
         self.runs: dict[int, Run] = {}
         """These runs are ready or locked. The key is the first offset."""
         self.locks: dict[str, list[Lock]] = {}
@@ -184,7 +184,7 @@ class Ledger:
         self.locked_records += run.stop - run.first
 
     def reclaim(self, member: str, first: int, stop: int, until_ms: int, now_ms: int, wall_ms: int, counts_calls: bool) -> list[Run]:
-        """Lock and return those of these records that are ready or due, for a member that has them from an earlier delivery."""
+        """Lock and return the ready or due jobs from `first` to before `stop`, for a member that has them from an earlier delivery."""
         for run in self.waiting.between(first, stop):
             if not run.cause and run.due_ms <= wall_ms:
                 self.wake(run, range(max(run.first, first), min(run.stop, stop)))
@@ -284,7 +284,7 @@ class Ledger:
         return headline if self.waiting.failed < HEADLINES_MAX else exception_of(headline)
 
     def abandon(self, member: str, settings: ShareSettings, wall_ms: int) -> bool:
-        """End the locks of a member that is gone, and return whether it held any. Its deliveries count, because a job may have crashed it."""
+        """End the locks of a member that is gone, and return whether it held any. `after_loss` decides which count as attempts."""
         locks = self.locks.pop(member, [])
         self._take_back(locks, "abandoned", settings, wall_ms)
         return bool(locks)
