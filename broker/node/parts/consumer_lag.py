@@ -61,7 +61,7 @@ class PartitionLag(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Waiting(msgspec.Struct, frozen=True):
-    """Jobs of a share group that something keeps waiting. `reason`: a `chronik._kafka.sharing.Obstacle`.
+    """Jobs of a share group that something keeps waiting. `reason`: a `chronik._jobs.obstacles.Obstacle`.
 
     `partition`, `offset`: of the oldest job that runs for long, otherwise -1.
     """
