@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import threading
 from typing import Any, NamedTuple
@@ -50,8 +51,7 @@ class Crowd:
         limit = threading.Timer(ANSWER_SECONDS, process.kill)
         limit.start()
         try:
-            process.stdin.write(f"{command}\n".encode())
-            process.stdin.flush()
+            os.write(process.stdin.fileno(), f"{command}\n".encode())  # a buffer would fail again when it is closed
             answer = process.stdout.readline()
         except BrokenPipeError:
             answer = b""

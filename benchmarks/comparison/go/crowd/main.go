@@ -67,7 +67,8 @@ func newMember(j job, trust *tls.Config, number int) *member {
 	}
 	client, err := kgo.NewClient(j.Access.Seeds(), j.Access.Login(), kgo.Dialer(dial), kgo.MetadataMinAge(200*time.Millisecond),
 		kgo.DefaultProduceTopic(j.Topic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()))
+		kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.AlwaysRetryEOF()) // otherwise it takes a node that stops before its first response for a wrong configuration
 	if err != nil {
 		log.Fatal(err)
 	}
