@@ -78,4 +78,5 @@ API = Api(
     handler=returning(handle),
     on_error=on_error,
     error_body=only_code(ApiVersionsResponse),
+    steady=True,
 )

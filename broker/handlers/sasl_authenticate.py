@@ -29,4 +29,5 @@ API = Api(
     handler=returning(handle),
     on_error=on_error,
     urgent_bytes=ANY_SIZE,
+    steady=True,
 )

@@ -22,5 +22,12 @@ def on_error(body: SaslHandshakeRequest, code: int, message: str) -> SaslHandsha
 
 
 API = Api(
-    SaslHandshakeRequest, SaslHandshakeResponse, versions=(0, 1), rights=OPEN, handler=returning(handle), on_error=on_error, urgent_bytes=ANY_SIZE
+    SaslHandshakeRequest,
+    SaslHandshakeResponse,
+    versions=(0, 1),
+    rights=OPEN,
+    handler=returning(handle),
+    on_error=on_error,
+    urgent_bytes=ANY_SIZE,
+    steady=True,
 )

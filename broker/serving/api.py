@@ -55,7 +55,9 @@ class Api(Generic[Body]):
     advertised: tuple[int, int] | None = None
     """For ApiVersions, if it is more than `versions`."""
     steady: bool = False
-    """Ordinary clients send it all the time, so it does not wait in the queue of administrative requests."""
+    """It does not wait in the queue of administrative requests: ordinary clients send it all the time, or it is a step of a login.
+
+    Logins must keep pace with TLS handshakes. Otherwise the clients of a crowd would give up after the node has done that work for them."""
     pipelined: bool = False
     """The next request of the connection is handled before this one has its response."""
     splits: Sequence[Split] = ()

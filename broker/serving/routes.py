@@ -16,7 +16,7 @@ from broker.serving.long_responses import Build
 from broker.serving.permissions import Access, Finish, Limited
 from broker.serving.services import Services
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.protocol.api_keys import APIS
+from chronik._kafka.protocol.api_keys import APIS, ApiKey
 from chronik._kafka.protocol.message import Message, Structure
 
 LIST_MAX = 5_000
@@ -32,6 +32,7 @@ def route_of(api: Api[Any], services: Services) -> Route:
     services.throttling.responses[api.key] = api.response
     if api.urgent_bytes != ANY_SIZE:
         handle = LargeRequests(services, api, handle).handle
+    has_steady_steps = api.steady and (bool(api.splits) or api.key == ApiKey.SASL_AUTHENTICATE)
     return Route(
         api.key,
         APIS[api.key].name,
@@ -41,7 +42,7 @@ def route_of(api: Api[Any], services: Services) -> Route:
         advertised=api.advertised or api.versions,
         pipelined=api.pipelined,
         administrative=not api.steady,
-        administrative_steps=not (api.steady and api.splits),  # a consumer of many partitions sends large commits all the time
+        administrative_steps=not has_steady_steps,  # a consumer of many partitions sends large commits all the time
         request_bytes_max=api.request_bytes_max or (SPLIT_BYTES_MAX if api.splits else REQUEST_BYTES_MAX),
         error_body=api.error_body,
     )

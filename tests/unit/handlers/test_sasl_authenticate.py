@@ -148,6 +148,16 @@ async def test_the_log_names_a_password_for_another_mechanism(caplog: pytest.Log
     assert "'ann' has no password for SCRAM-SHA-512" in caplog.text
 
 
+async def test_a_login_does_not_wait_for_administrative_requests():
+    client = world().client()
+    turns = client.connection.administrative.turns
+    turns.full = turns._scheduled = True  # it rests, for as long as this test runs
+    client.send(18, 3, ApiVersionsRequest(client_software_name="a", client_software_version="1").encode(3))
+    assert len(client.answers()) == 1
+    assert not (await log_in(client, Login("ann", "secret"))).error_code
+    assert turns.full and not client.connection.administrative.spent_ns
+
+
 async def test_waiting_hashes_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plain, "WAITING_MAX", 0)
     client = world().client()
