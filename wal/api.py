@@ -212,6 +212,7 @@ class GroupLog(Protocol):
     quarantined: str  # why, "" when healthy
     configurations: list[tuple[int, bytes]]  # (index, payload) of CONFIGURATION entries and the initial one (index 0 or the snapshot's), ascending
     applied_state: AppliedState | None  # as recovered at open
+    incarnation: int  # rises when the log is replaced by a snapshot, or deleted
     rewritten_offset: int  # the segments below have all been rewritten, and the last checkpoint names the new ones
     segment_bytes: int  # size at which the state machine will begin a new segment; 0 unknown
     delete_delay_ms: int  # how long the files of released segments are kept

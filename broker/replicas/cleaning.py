@@ -13,6 +13,7 @@ from functools import partial
 
 from broker.io.helper import Channel
 from broker.partition.cleaning.cleaner import LogCleaner
+from broker.partition.cleaning.last_markers import LastMarkers
 from broker.partition.cleaning.scope import Scope, scope_of
 from broker.partition.cleaning.thinning import File, next_rewrite
 from broker.partition.cleaning.work import Limits
@@ -53,6 +54,11 @@ class Compacted:
     last_ms: int = 0
 
 
+def _rewritten_end(partition: Partition) -> int:
+    """The value that `GroupLog.rewritten_offset` will have after the next checkpoint."""
+    return next((one.first_offset for one in partition.group.log.segments() if one.rewritten_ms < 0), 0)
+
+
 class Cleaning:
     """One per node. `passes`: completed ones. `topics`: by name."""
 
@@ -63,6 +69,7 @@ class Cleaning:
         "_ends",
         "_holders",
         "_kept_from",
+        "_last_markers",
         "_next_ms",
         "_portion",
         "_removable",
@@ -89,10 +96,12 @@ class Cleaning:
         troubles: Troubles | None = None,
         kept_from: Callable[[str, int], int | None] = lambda topic, partition: None,
         portion: Callable[[int], int] = lambda wanted_bytes: wanted_bytes,
+        last_markers: dict[GroupId, LastMarkers] | None = None,
     ) -> None:
         """`settings`: current broker settings. `removable`: offset of each partition below which tombstones may go, because no
         replica needs them (`broker.replicas.agreement`). `holders`: see `MetadataImage.holders`. `start_helper`: see `LogCleaner`.
-        `kept_from`: see `Plan`. `portion`: see `Memory.portion`."""
+        `kept_from`: see `Plan`. `portion`: see `Memory.portion`. `last_markers`: passes add to it, and the agreement reads it."""
+        self._last_markers = {} if last_markers is None else last_markers
         self._portion = portion
         self._kept_from = kept_from
         self._holders = holders
@@ -190,9 +199,10 @@ class Cleaning:
             self._behind_since_ms = self._clock.now_ms()
         patience_s = max(self._behind_since_ms + PATIENCE_MS - self._clock.now_ms(), 0) / 1000
         table_bytes = self._portion(int_setting(self._settings, "log.cleaner.dedupe.buffer.size"))
-        limits = Limits(
-            table_bytes, bytes_per_second, self._removable.get(partition.group_id, 0), patience_s, self._kept_from(partition.topic, partition.index)
-        )
+        markers = self._markers_of(partition)
+        due = markers.due(partition.config.delete_retention_ms)
+        removable = self._removable.get(partition.group_id, 0)
+        limits = Limits(table_bytes, bytes_per_second, removable, patience_s, self._kept_from(partition.topic, partition.index), due)
         size_before = partition.group.log.size_bytes
         shared = len(self._holders(partition.group_id)) > 1
         cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper, shared)
@@ -200,7 +210,28 @@ class Cleaning:
         done = partial(self._done, partition, cleaner, size_before, self._clock.now_ms())
         if scope.thins_from is not None:
             done = partial(self._note_thinned, partition, partition.segments()[scope.thins_from].first_index, partition.kept, done)
+        else:
+            done = partial(self._note_markers, partition, cleaner, markers, due, _rewritten_end(partition), done)
         cleaner.start(done)
+
+    def _markers_of(self, partition: Partition) -> LastMarkers:
+        markers = self._last_markers.get(partition.group_id)
+        if markers is None or not markers.belongs_to(partition.group.log):
+            markers = self._last_markers[partition.group_id] = LastMarkers(partition.group.log, self._clock)
+        return markers
+
+    @staticmethod
+    def _note_markers(
+        partition: Partition, cleaner: LogCleaner, markers: LastMarkers, due: bytes, end_before: int, done: Callable[[int], None], end_offset: int
+    ) -> None:
+        """A compaction has ended. Its census counts only if the end of the rewritten segments has moved: that shows when the result is durable."""
+        census = cleaner.census() if end_offset >= 0 else None
+        if census is not None:
+            markers.note_removed(due)
+            rewritten_end = _rewritten_end(partition)
+            if rewritten_end > end_before:
+                markers.note_pass(census, rewritten_end)
+        done(end_offset)
 
     def _done(self, partition: Partition, cleaner: LogCleaner, size_before: int, started_ms: int, end_offset: int) -> None:
         """`end_offset`: the log is compacted up to here, -1 if the pass has failed."""

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.cleaning.compaction import Compaction, Plan
+from broker.partition.cleaning.last_markers import packed
 from broker.partition.cleaning.table import KEY_BYTES
 from broker.partition.producer_entry import ProducerEntry
 from broker.partition.state import ExpireProducers, encode_command
@@ -142,7 +143,7 @@ def clean(replica: Replica, offsets: tuple[int, int], keys: int, reach: float) -
     producers = partition.producers
     end = max(start, int(partition.last_stable_offset * reach))
     remembered = {producer_id: [batch.base_offset for batch in entry.batches] for producer_id, entry in producers.applied.items()}
-    plan = Plan(start, end, bound, remembered, producers.transactions.aborted.ranges(end), keys % 2 == 1)
+    plan = Plan(start, end, bound, remembered, producers.transactions.aborted.ranges(end), packed(range(end) if keys % 2 else ()))
     compaction = Compaction(plan, keys * KEY_BYTES)
     entries = [entry for entry in replica.group.log.all if entry.kind == EntryKind.DATA]
     for entry in entries:

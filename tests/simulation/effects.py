@@ -29,6 +29,7 @@ EFFECTS = {
     "cleaning": """
         aborted agreements compacted_entries_received compactions ranges_received records_expired start_installed tombstones_removed
     """,
+    "markers": "aborted markers_removed",
     "cluster": """
         acknowledged created deleted disk_replaced event_freeze event_isolate event_kill_all event_remake_and_kill
         event_remake_on_slow_disk event_restart_orderly joined_late move_accepted moved_and_killed refused_for_good removed_while_frozen

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from broker.version import running
 from tests.examples import some
-from tests.simulation.cleaning.mutants import CLEANING_MUTANTS
+from tests.simulation.cleaning.mutants import CLEANING_MUTANTS, MARKER_MUTANTS
 from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
 from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
 from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
@@ -36,6 +36,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "consumers": CONSUMER_MUTANTS,
     "streams": STREAMS_MUTANTS,
     "cleaning": CLEANING_MUTANTS,
+    "markers": MARKER_MUTANTS,
     "cluster": NODE_MUTANTS,
     "queues": QUEUE_MUTANTS,
     "order": ORDER_MUTANTS,

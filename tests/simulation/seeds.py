@@ -13,6 +13,7 @@ SHORT_RUNS = {
     "consumers": (3, {}),
     "streams": (2, {}),
     "cleaning": (1, {}),
+    "markers": (5, {}),
     "cluster": (4, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),
     "order": (4, _FEW_EVENTS),

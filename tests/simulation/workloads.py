@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
+from tests.simulation.cleaning.markers import PassingProducers
 from tests.simulation.cleaning.workload import KeyValues
 from tests.simulation.cluster import Cluster
 from tests.simulation.consumers import Consuming
@@ -54,6 +55,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "consumers": partial(Cluster, clients=Consuming),
     "streams": partial(Cluster, clients=Streaming),
     "cleaning": partial(Cluster, clients=KeyValues),
+    "markers": partial(Cluster, clients=PassingProducers),
     "cluster": WholeCluster,
     "queues": QueueCluster,
     "order": OrderedCluster,

@@ -36,7 +36,7 @@ from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
 from broker.partition.read_cache import READ_CACHE_BYTES, ReadCache
 from broker.remote.requests import TRANSFERS
-from broker.replicas.agreement import METHOD_COMPACTED, Agreement
+from broker.replicas.agreement import METHOD_COMPACTED, METHOD_MARKERS, Agreement
 from broker.replicas.attention import Attention
 from broker.replicas.cleaning import Cleaning
 from broker.replicas.converted import ConvertedTopics
@@ -153,6 +153,7 @@ class Member:
             base.troubles,
             self._kept_from,
             base.portion,
+            self._agreement.last_markers,
         )
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
         self.shares = self._shares(base, context)
@@ -234,6 +235,7 @@ class Member:
         links.serve(METHOD_HOLD, self.leadership.serve_hold)
         links.serve(METHOD_IS_MEMBER, self._reassignments.serve_is_member)
         links.serve(METHOD_COMPACTED, self._agreement.serve)
+        links.serve(METHOD_MARKERS, self._agreement.serve_markers)
         links.serve(METHOD_HAS_ROOM, self._full_disk.serve_has_room)
         links.serve(METHOD_INSPECT, self.inspect_remote)
         links.serve(METHOD_LIMPING, self.slow_disk.serve_limping)

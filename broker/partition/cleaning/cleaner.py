@@ -12,6 +12,7 @@ from functools import partial
 
 from broker.io.helper import Channel
 from broker.partition.cleaning.compaction import Plan
+from broker.partition.cleaning.last_markers import Census
 from broker.partition.cleaning.remote import HelperWork
 from broker.partition.cleaning.scope import Scope, groups_of, removable_below
 from broker.partition.cleaning.work import Limits, LocalWork, Steps, Work
@@ -120,9 +121,12 @@ class LogCleaner:
         if not self._alone:
             removable = min(removable, limits.removable_below)
         aborted = producers.transactions.aborted.ranges(end_offset)
-        return Plan(
-            self._start_offset, end_offset, removable, active, aborted, not self._alone, self._partition.shares.whole_number, limits.kept_from
-        )
+        shares_below = self._partition.shares.whole_number
+        return Plan(self._start_offset, end_offset, removable, active, aborted, limits.due_markers, shares_below, limits.kept_from)
+
+    def census(self) -> Census | None:
+        """Call this after a completed pass. None if it has not read all batches."""
+        return None if self.skipped else self._work.census()
 
     def _warn(self, text: str) -> None:
         self.skipped = True
@@ -192,7 +196,8 @@ class LogCleaner:
 
     def _rewrite_next(self) -> None:
         while self._groups:
-            found = self._work.rewrite(self._partition.group.log, *self._groups.pop(0))
+            first_index, stop_index, whole = self._groups.pop(0)
+            found = self._work.rewrite(self._partition.group.log, first_index, stop_index, whole, is_last=not self._groups)
             if found is not None:
                 self._job, steps = found
                 self._run(steps, self._rewritten)

@@ -8,8 +8,7 @@ What stays:
 - Base offset, last offset delta and sequence of a batch never change, so offsets keep their meaning.
 - The batches by which active producers are known stay as empty batches. A replica that reads the cleaned log has the same producers as the others.
 - A marker stays while the log has a batch of its transaction, while a segment begins with the transaction open, and while it is the last one of an
-  active producer: it fences older coordinators. If the partition has other replicas, it also stays if it is the last one of any producer: a replica
-  that got the transaction's records from another log ends the transaction there.
+  active producer: it fences older coordinators. The last one of an expired producer stays until no reader can need it (`last_markers`).
 - A batch that cannot be read stays as it is, and so do the tombstones after it, because they may delete its records.
 """
 
@@ -21,6 +20,7 @@ from typing import NamedTuple
 
 import crc32c
 
+from broker.partition.cleaning.last_markers import Census, packed, unpacked
 from broker.partition.cleaning.scan import select_records
 from broker.partition.cleaning.table import RECORDS_PER_STEP, KeyTable
 from broker.partition.kept import Kept
@@ -56,8 +56,8 @@ class Plan(NamedTuple):
     `start_offset`: the log below was cleaned before. `end_offset`: nothing from here on is touched; at most the last stable offset.
     `removable_below`: tombstones and markers below this offset may go, because delete.retention.ms has passed and no replica has older values.
     `producers`: the active producers with the base offsets of the batches by which they are known. `aborted`: (producer id, first offset, offset of
-    the marker) of the aborted transactions. `shared`: there are other replicas. `shares_below`: commands of share groups with a lower number
-    may go. `kept_from`: tombstones from this offset on stay, whatever their age. `thins_to`: the pass goes by these offsets, not by keys.
+    the marker) of the aborted transactions. `shares_below`: commands of share groups with a lower number may go.
+    `kept_from`: tombstones from this offset on stay, whatever their age. `thins_to`: the pass goes by these offsets, not by keys.
     """
 
     start_offset: int
@@ -65,15 +65,16 @@ class Plan(NamedTuple):
     removable_below: int = 0
     producers: Mapping[int, Collection[int]] = {}
     aborted: Sequence[tuple[int, int, int]] = ()
-    shared: bool = False
+    due_markers: bytes = b""
+    """See `LastMarkers.due`."""
     shares_below: int = 0
     kept_from: int | None = None
     thins_to: Kept | None = None
 
     @property
     def scan_offset(self) -> int:
-        """Where `collect` begins. With other replicas a marker goes only if a later one is known, which may be in the cleaned part of the log."""
-        return 0 if self.shared and self.removable_below else self.start_offset
+        """Where `collect` begins. Most markers go because a later one is known, which may be in the cleaned part of the log."""
+        return 0 if self.removable_below else self.start_offset
 
 
 class Batch(NamedTuple):
@@ -99,9 +100,11 @@ class Compaction:
     __slots__ = (
         "_aborted",
         "_aborted_markers",
+        "_due_markers",
         "_last_markers",
         "_opened",
         "_plan",
+        "_remaining",
         "_removable_below",
         "_seen",
         "_unreadable",
@@ -118,6 +121,8 @@ class Compaction:
         self._aborted_markers = {marker for _, _, marker in plan.aborted}
         self._removable_below = min(plan.removable_below, plan.end_offset)
         self._last_markers: dict[int, int] = {}  # offset of the last marker of each producer
+        self._due_markers = frozenset(unpacked(plan.due_markers))
+        self._remaining: set[int] = set()  # producers of which a transaction stays, or is open when a segment begins
         self._unreadable: set[int] = set()  # base offsets of entries that `collect` could not read
         self._seen: set[int] = set()  # producers with batches of the running transaction
         self._opened: set[int] = set()  # producers whose transaction was open when the segment began
@@ -149,6 +154,7 @@ class Compaction:
     def begin_segment(self, opened: Iterable[int]) -> None:
         """Call this before the first entry of each segment. `opened`: producers with an open transaction in the state at the segment's start."""
         self._opened = set(opened)
+        self._remaining |= self._opened
 
     def clean(self, base_offset: int, payload: Buffer) -> Buffer:
         """Return the new payload of the next data entry: `payload` itself if nothing changes, b"" if nothing is left.
@@ -169,6 +175,8 @@ class Compaction:
                 else:
                     changed = True
                     pieces.append(piece)
+                if pieces[-1] and batch.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT) == TRANSACTIONAL_BIT:
+                    self._remaining.add(batch.producer_id)
         except (ValueError, IndexError) as cause:
             # From here on, tombstones and markers stay: they may belong to records of this entry.
             self._removable_below = 0
@@ -176,6 +184,13 @@ class Compaction:
             del self.settled[settled_before:]
             raise _error(base_offset, cause) from cause
         return b"".join(pieces) if changed else payload
+
+    def census(self) -> Census:
+        """Call this at the end of a pass that could read all entries."""
+        last = self._last_markers
+        needed = (offset for producer_id, offset in last.items() if producer_id in self._remaining)
+        expired = last.keys() - self._remaining - self._plan.producers.keys()
+        return Census(packed(sorted(needed)), packed(sorted(last[producer_id] for producer_id in expired)))
 
     def _clean_batch(self, payload: memoryview, batch: Batch) -> Buffer | None:
         """Return the new batch, b"" if it goes, None if it stays as it is."""
@@ -206,12 +221,18 @@ class Compaction:
         ends_batches = producer_id in self._seen or producer_id in self._opened
         self._seen.discard(producer_id)
         self._opened.discard(producer_id)
+        is_last = self._last_markers.get(producer_id, -1) <= offset
+        if is_last:
+            self._last_markers[producer_id] = offset
         if offset in self._aborted_markers and not ends_batches:
             self.settled.append(offset)
             return None
-        is_last = self._last_markers.get(producer_id, -1) <= offset
-        fences = is_last and (self._plan.shared or producer_id in self._plan.producers)
-        return None if ends_batches or fences or offset >= self._removable_below else _NOTHING
+        is_awaited = is_last and (producer_id in self._plan.producers or offset not in self._due_markers)
+        if ends_batches or is_awaited or offset >= self._removable_below:
+            return None
+        if is_last:
+            del self._last_markers[producer_id]
+        return _NOTHING
 
     def _select(self, records: bytes, batch: Batch) -> tuple[list[int], int, int]:
         """Return (start and end of each run of records that stay, how many stay, their largest timestamp delta)."""

@@ -15,6 +15,7 @@ import msgspec
 
 from broker.io.helper import frame, receive
 from broker.partition.cleaning.compaction import Plan
+from broker.partition.cleaning.last_markers import Census
 from broker.partition.cleaning.work import SegmentCleaner, SegmentThinner, Steps, cleaner_for
 from chronik._base.errors import DamageError, DiskFullError, InvariantError, TemporaryError
 from chronik._kafka.records.reader import newest_timestamp
@@ -37,6 +38,8 @@ class Scan(msgspec.Struct, tag=True, frozen=True):
 
 class Rewrite(msgspec.Struct, tag=True, frozen=True):
     order: bytes
+    is_last: bool = False
+    """The pass ends with it, so its answer has the census."""
 
 
 class Scanned(msgspec.Struct, tag=True, frozen=True):
@@ -48,6 +51,7 @@ class Rewritten(msgspec.Struct, tag=True, frozen=True):
     result: bytes
     settled: list[int]
     warnings: list[str]
+    census: Census | None = None
 
 
 class Failed(msgspec.Struct, tag=True, frozen=True):
@@ -124,7 +128,7 @@ class Helper:
         if not job.changed:
             for name in self._fs.list(files.aside):
                 self._fs.remove(f"{files.aside}/{name}")
-        return Rewritten(job.result(), cleaner.settled(), list(self._warnings))
+        return Rewritten(job.result(), cleaner.settled(), list(self._warnings), cleaner.census() if request.is_last else None)
 
 
 def serve(source: BinaryIO, sink: BinaryIO, fs: FileSystem, allow_rests: Callable[[float], None]) -> None:

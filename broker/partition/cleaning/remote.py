@@ -10,6 +10,7 @@ import msgspec
 from broker.io.helper import Channel
 from broker.partition.cleaning.compaction import Plan
 from broker.partition.cleaning.helper import Failed, Rewrite, Rewritten, Scan, Scanned
+from broker.partition.cleaning.last_markers import Census
 from broker.partition.cleaning.work import Limits, Steps
 from wal.api import GroupLog, RewriteJob
 from wal.entry import Buffer
@@ -55,7 +56,7 @@ class _Request:
 class HelperWork:
     """See `broker.partition.cleaning.work.Work`."""
 
-    __slots__ = ("_channel", "_end_offset", "_limits", "_plan", "_settled", "_start", "_warn", "pause_ms")
+    __slots__ = ("_census", "_channel", "_end_offset", "_limits", "_plan", "_settled", "_start", "_warn", "pause_ms")
 
     def __init__(self, plan: Plan, limits: Limits, start: Callable[[], Channel], warn: Callable[[str], None]) -> None:
         """`start` starts a process; it blocks and is called on a disk thread."""
@@ -67,6 +68,7 @@ class HelperWork:
         self._channel: Channel | None = None
         self._end_offset = plan.start_offset
         self._settled: list[int] = []
+        self._census: Census | None = None
 
     def channel(self) -> Channel:
         if self._channel is None:
@@ -87,11 +89,12 @@ class HelperWork:
             self._end_offset = answer.end_offset
         else:
             self._settled = answer.settled
+            self._census = answer.census
 
     def scanned(self) -> int:
         return self._end_offset
 
-    def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool) -> tuple[RewriteJob, Steps] | None:
+    def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool, is_last: bool) -> tuple[RewriteJob, Steps] | None:
         job = log.sealed.rewrite_job(first_index, stop_index, _Elsewhere(), whole)
         if job is None:
             return None
@@ -101,10 +104,13 @@ class HelperWork:
             if isinstance(answer, Rewritten):
                 job.take(answer.result)
 
-        return job, _Request(self, Rewrite(job.order()), job.check_log, written)
+        return job, _Request(self, Rewrite(job.order(), is_last), job.check_log, written)
 
     def settled(self) -> list[int]:
         return self._settled
+
+    def census(self) -> Census | None:
+        return self._census
 
     def close(self) -> None:
         if self._channel is not None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from broker.partition.cleaning.compaction import CleaningError, Compaction, Plan
+from broker.partition.cleaning.last_markers import Census
 from broker.partition.cleaning.thinning import Thinning
 from broker.partition.kept import Kept
 from broker.partition.observer import split_state
@@ -22,13 +23,14 @@ from wal.entry import Buffer
 class Limits(NamedTuple):
     """Of one pass. `max_table_bytes`: memory for keys. `bytes_per_second`: 0 for no limit. `removable_below`: where the partition has other replicas,
     tombstones and markers from this offset on must stay (`broker.replicas.agreement`). `patience_s`: for how long the pass may slow down
-    in favour of clients (`cli.pace`). `kept_from`: see `Plan`."""
+    in favour of clients (`cli.pace`). `kept_from`, `due_markers`: see `Plan`."""
 
     max_table_bytes: int
     bytes_per_second: float
     removable_below: int
     patience_s: float = 0.0
     kept_from: int | None = None
+    due_markers: bytes = b""
 
 
 class Steps(Protocol):
@@ -47,11 +49,14 @@ class Work(Protocol):
     def scanned(self) -> int:
         """Return the offset up to which the pass can compact them, after the scan."""
 
-    def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool) -> tuple[RewriteJob, Steps] | None:
-        """See `wal.api.Sealed.rewrite_job`."""
+    def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool, is_last: bool) -> tuple[RewriteJob, Steps] | None:
+        """See `wal.api.Sealed.rewrite_job`. `is_last`: the pass ends with these segments."""
 
     def settled(self) -> list[int]:
         """Markers that became settled in the segment just written; see `Compaction`."""
+
+    def census(self) -> Census | None:
+        """The last markers of producers, after the last segment is written."""
 
     def close(self) -> None:
         """End the pass, also after an error. Blocks; on a disk thread."""
@@ -104,6 +109,9 @@ class SegmentCleaner:
         found, self.compaction.settled = self.compaction.settled, []
         return found
 
+    def census(self) -> Census:
+        return self.compaction.census()
+
 
 class SegmentThinner:
     """Takes the place of `SegmentCleaner` in a pass that thins. A damaged batch ends the pass."""
@@ -136,6 +144,9 @@ class SegmentThinner:
     def settled(self) -> list[int]:
         return []
 
+    def census(self) -> Census:
+        return Census()
+
 
 def _is_share_command_below(command: Buffer, number: int) -> bool:
     found = decode_share_command(command)
@@ -163,12 +174,15 @@ class LocalWork:
     def scanned(self) -> int:
         return self._cleaner.scanned(self._end_offset)
 
-    def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool) -> tuple[RewriteJob, Steps] | None:
+    def rewrite(self, log: GroupLog, first_index: int, stop_index: int, whole: bool, is_last: bool) -> tuple[RewriteJob, Steps] | None:
         job = log.sealed.rewrite_job(first_index, stop_index, self._cleaner, whole)
         return None if job is None else (job, job)
 
     def settled(self) -> list[int]:
         return self._cleaner.settled()
+
+    def census(self) -> Census:
+        return self._cleaner.census()
 
     def close(self) -> None:
         """Nothing to end."""

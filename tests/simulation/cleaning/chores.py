@@ -1,15 +1,15 @@
-"""The real retention, compaction and agreement on tombstones in one simulated process, without asyncio."""
+"""The real retention, compaction and agreement between replicas in one simulated process, without asyncio."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Mapping
-from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace, coroutine
 from typing import TYPE_CHECKING, Any
 
 from broker.partition.cleaning.cleaner import Step
 from broker.partition.cleaning.table import KEY_BYTES
-from broker.replicas.agreement import Agreement
+from broker.replicas.agreement import METHOD_MARKERS, Agreement
 from broker.replicas.cleaning import Cleaning
 from broker.replicas.retention import Retention
 
@@ -28,10 +28,11 @@ class Chores:
         self._node, self._others, self._clock = node, others, node.clock
         self._fast: Any = SimpleNamespace(now_ms=lambda: HASTE * self._clock.now_ms(), call_later=self._clock.call_later)
         settings = {"log.cleaner.backoff.ms": 1, "log.cleaner.dedupe.buffer.size": KEY_BYTES * node.random.choice((8, 1000, 1000))}
+        self.settings = settings
         holders = node.cluster.holders.__getitem__
         self.retention = Retention(2 * TURN_MS, node.wall_time_ms)
         self.agreement = Agreement(node.driver, self, self, holders)  # type: ignore[arg-type]
-        self.cleaning = Cleaning(self._fast, node.wall_time_ms, settings, self.agreement.removable, holders)
+        self.cleaning = Cleaning(self._fast, node.wall_time_ms, settings, self.agreement.removable, holders, last_markers=self.agreement.last_markers)
         self._ranges_from_us = node.id * 1_000_000 * (node.cluster.seed % 3)  # as in an upgrade: gap frames first, and not all nodes at once
         node.disk.writing_reads = {Step: "compaction"}
         self._clock.call_later(TURN_MS, self._turn)
@@ -45,20 +46,22 @@ class Chores:
         self._clock.call_later(TURN_MS, self._turn)
 
     @coroutine
-    def call(self, node: int, method: str, payload: bytes, timeout_ms: int) -> Generator[tuple[int, bytes], bytes | None, bytes]:
-        answer = yield node, payload
+    def call(self, node: int, method: str, payload: bytes, timeout_ms: int) -> Generator[tuple[int, str, bytes], bytes | None, bytes]:
+        answer = yield node, method, payload
         if answer is None:
             raise TimeoutError(f"node {node} did not answer")
         return answer
 
-    def spawn(self, work: Coroutine[Any, Any, None], answer: bytes | None = None) -> None:
+    def spawn(self, work: Coroutine[Any, Any, Any], answer: bytes | None = None, done: Callable[[Any], None] = lambda result: None) -> None:
         """Run `work` up to its next call, and go on with the answer."""
-        with suppress(StopIteration):
-            node, payload = work.send(answer)
-            self._node.cluster.calls.call(self._node, node, payload, self._serve, lambda answer: self.spawn(work, answer))
-
-    def _serve(self, target: SimNode, payload: bytes, respond: Callable[[bytes], None]) -> None:
         try:
-            self._others[target.id].agreement.serve(self._node.id, payload).send(None)
+            node, method, payload = work.send(answer)
         except StopIteration as end:
-            respond(end.value)
+            done(end.value)
+        else:
+            self._node.cluster.calls.call(self._node, node, payload, partial(self._serve, method), lambda answer: self.spawn(work, answer, done))
+
+    def _serve(self, method: str, target: SimNode, payload: bytes, respond: Callable[[bytes], None]) -> None:
+        other = self._others[target.id]
+        serve = other.agreement.serve_markers if method == METHOD_MARKERS else other.agreement.serve
+        other.spawn(serve(self._node.id, payload), None, respond)

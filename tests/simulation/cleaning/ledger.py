@@ -7,7 +7,7 @@ from typing import NamedTuple, NoReturn
 
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
-from broker.partition.state import LogStart, decode_command
+from broker.partition.state import ExpireProducers, LogStart, decode_command
 from chronik._kafka.records.batch import CONTROL_BIT, HEADER, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from chronik._kafka.records.control import read_marker
 from chronik._kafka.records.reader import Record, read_batch
@@ -57,7 +57,8 @@ def consume(batches: Iterable[Batch], aborted: Iterable[tuple[int, int]]) -> lis
 
 class Ledger:
     """`records`: by offset, with markers. `valid`: offsets of the records outside transactions and in committed ones. `newest`: the last of these
-    for each key. `last`: the last batch or marker of each producer. `open`: the records of each open transaction."""
+    for each key. `last`: the last batch or marker of each producer that has not expired. `open`: the records of each open transaction.
+    `ended`: the offset of each producer's last marker."""
 
     def __init__(self, name: str, config: TopicConfig) -> None:
         self.name, self.config = name, config
@@ -68,6 +69,7 @@ class Ledger:
         self.newest: dict[bytes | None, int] = {}
         self.last: dict[int, Batch] = {}
         self.open: dict[int, list[Record]] = {}
+        self.ended: dict[int, int] = {}
         self._sizes: list[tuple[int, int]] = []  # base offset and size of each entry
 
     def add(self, entry: Entry, wall_ms: int) -> None:
@@ -77,8 +79,13 @@ class Ledger:
         if entry.kind == EntryKind.DATA:
             for batch in batches_of(entry.payload()):
                 self._add_batch(batch)
-        elif entry.kind == EntryKind.COMMAND and isinstance(command := decode_command(entry.payload()), LogStart):
-            self._delete(command.offset, wall_ms)
+        elif entry.kind == EntryKind.COMMAND:
+            command = decode_command(entry.payload())
+            if isinstance(command, LogStart):
+                self._delete(command.offset, wall_ms)
+            elif isinstance(command, ExpireProducers):
+                for producer in set(command.producer_ids) - self.open.keys():
+                    self.last.pop(producer, None)
 
     def _add_batch(self, batch: Batch) -> None:
         self.records += batch.records
@@ -86,6 +93,7 @@ class Ledger:
         records = batch.records
         if batch.commit is not None:
             self.markers.add(batch.base_offset)
+            self.ended[batch.producer] = batch.base_offset
             records = self.open.pop(batch.producer, [])
         elif batch.transactional:
             self.open.setdefault(batch.producer, []).extend(records)
@@ -139,6 +147,9 @@ class Ledger:
         end = partition.high_watermark
         if partition.log_start_offset > min(self.start_offset, end):
             self._fail("DeletedTooMuch", f"{who} has offsets {partition.log_start_offset} to {end}, the committed start is {self.start_offset}")
+        for producer, first_offset in partition.producers.transactions.open.items():
+            if first_offset < self.ended.get(producer, -1) < end:
+                self._fail("TransactionNeverEnds", f"{who} has it open from {first_offset} to {end}, beyond its marker at {self.ended[producer]}")
         for producer, batch in self.last.items():
             if batch.end_offset > end:
                 continue

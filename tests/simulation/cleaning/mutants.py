@@ -9,6 +9,7 @@ from broker.partition import retention
 from broker.partition.appending import Appender
 from broker.partition.cleaning import scope
 from broker.partition.cleaning.cleaner import LogCleaner
+from broker.partition.cleaning.last_markers import Confirmation, LastMarkers
 from broker.partition.partition import Partition
 from broker.partition.transactions import TransactionIndex
 from broker.replicas.agreement import Agreement
@@ -74,6 +75,21 @@ def start_installed_without_state() -> list[Patch]:
     return [(Partition, "install", install)]
 
 
+def _marker_goes_without_agreement() -> list[Patch]:
+    async def ask(agreement: Agreement, group: Any, markers: LastMarkers) -> None:
+        if asked := markers.question():
+            markers.note_answer(asked, Confirmation(1 << 62, asked))
+
+    return [(Agreement, "_ask_leader", ask)]
+
+
+def _census_counts_before_its_checkpoint() -> list[Patch]:
+    def confirm(markers: LastMarkers, offsets: Any) -> Confirmation:
+        return Confirmation(markers._end_offset, [one for one in offsets if one < markers._end_offset and not markers._is_needed(one)])
+
+    return [(LastMarkers, "confirm", confirm)]
+
+
 CLEANING_MUTANTS = {
     "retention: records go before retention.ms": Mutant(lambda: _retention_counts(retention_ms=0), "DeletedTooMuch"),
     "retention: less than retention.bytes is kept": Mutant(lambda: _retention_counts(retention_bytes=0), "DeletedTooMuch", seed=4),
@@ -86,4 +102,9 @@ CLEANING_MUTANTS = {
     "compaction: open transactions are compacted": Mutant(_open_transactions_are_compacted, "NewestValueLost"),
     "retention: a start is installed without its state": Mutant(start_installed_without_state),
     "compaction: a new segment is used before its fsync": Mutant(lambda: [(RewriteJob, "_sync", lambda job, made: None)]),
+}
+MARKER_MUTANTS = {
+    "compaction: a last marker goes before all replicas agree": Mutant(_marker_goes_without_agreement, "MarkerGoneEarly|TransactionNeverEnds"),
+    "compaction: a replica confirms a marker that it needs": Mutant(lambda: [(LastMarkers, "_is_needed", lambda markers, offset: False)]),
+    "compaction: a replica confirms a marker before its checkpoint": Mutant(_census_counts_before_its_checkpoint),
 }

@@ -45,6 +45,8 @@ class KeyValues:
 
     has_meta = False
     fault_rest_us = (30_000, 1_600_000)
+    writer_kinds = ((KeyWriter, 4), (KeyWriter, 100), (TransactionWriter, 6), (TransactionWriter, 25))
+    """The writers of each topic, with their slowness."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
@@ -80,7 +82,7 @@ class KeyValues:
         cluster = self.cluster
         cluster.configs = {group: ledger.config for group, ledger in self.ledgers.items()}
         cluster.adapt_context = self._context
-        kinds = ((KeyWriter, 4), (KeyWriter, 100), (TransactionWriter, 6), (TransactionWriter, 25))
+        kinds = self.writer_kinds
         self.writers = [
             kind(cluster, group, 10 * index + n, slowness) for index, group in enumerate(self.topics) for n, (kind, slowness) in enumerate(kinds)
         ]

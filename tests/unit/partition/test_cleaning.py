@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.partition.cleaning.compaction import CleaningError, Compaction, Plan
+from broker.partition.cleaning.last_markers import packed
 from broker.partition.cleaning.table import KEY_BYTES
 from broker.partition.config import TopicConfig
 from chronik._kafka.errors import ErrorCode
@@ -119,18 +120,18 @@ class TestTransactions:
         assert once == [log[0], b"", log[2]]
         compaction = Compaction(plan, ROOM)
         assert compaction.clean(2, once[2]) == log[2] and compaction.settled == [2], "consumers may still be told of the transaction"
-        assert Compaction(Plan(0, 3, 3), ROOM).clean(2, once[2]) == b""
+        assert Compaction(Plan(0, 3, 3, due_markers=packed([2])), ROOM).clean(2, once[2]) == b""
 
     @pytest.mark.parametrize(
         "plan",
-        [Plan(0, 1, 0), Plan(0, 1, 1, producers={7: ()}), Plan(0, 1, 1, shared=True)],
-        ids=["others may have older values", "the last one of an active producer", "the last one of any producer, with other replicas"],
+        [Plan(0, 1, 0, due_markers=packed([0])), Plan(0, 1, 1, producers={7: ()}, due_markers=packed([0])), Plan(0, 1, 1)],
+        ids=["others may have older values", "the last one of an active producer", "the last one of any producer, until it is due"],
     )
     def test_marker_stays(self, plan: Plan) -> None:
         assert Compaction(plan, ROOM).clean(0, marker(0, True)) == marker(0, True)
 
     def test_marker_stays_while_a_segment_begins_inside_its_transaction(self) -> None:
-        compaction = Compaction(Plan(0, 2, 2), ROOM)
+        compaction = Compaction(Plan(0, 2, 2, due_markers=packed([0, 1])), ROOM)
         compaction.begin_segment([7])
         assert compaction.clean(0, marker(0, True)) == marker(0, True)
         assert compaction.clean(1, marker(1, True)) == b"", "it ends another transaction"

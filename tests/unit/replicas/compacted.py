@@ -7,6 +7,7 @@ from random import Random
 
 from broker.io.helper import Channel
 from broker.partition.cleaning.helper import Helper
+from broker.partition.cleaning.last_markers import LastMarkers
 from broker.partition.config import TopicConfig
 from broker.replicas.cleaning import RETRY_MS, Cleaning
 from chronik._kafka.errors import ErrorCode
@@ -91,7 +92,10 @@ class Node(Replica):
         self.removable: dict[GroupId, int] = {}
         start = None if self.start_helper is None else lambda: type(self).start_helper(self.fs, f"{directory}/{WORK_DIRECTORY}")  # type: ignore[misc]
         self.holders = frozenset(voters)
-        self.cleaning = Cleaning(self.timers, lambda: self.wall_ms, self.settings, self.removable, lambda _: self.holders, start)
+        self.last_markers: dict[GroupId, LastMarkers] = {}
+        self.cleaning = Cleaning(
+            self.timers, lambda: self.wall_ms, self.settings, self.removable, lambda _: self.holders, start, last_markers=self.last_markers
+        )
         log.advance_commit(log.last_index)
         self.commit()
         self.lead(term=log.last_term + 1)

@@ -221,6 +221,9 @@ def test_marker_stays_while_a_segment_begins_inside_its_transaction() -> None:
             node.produce((b"x", b"v"))
             node.roll()
             node.clean()
+            markers = node.last_markers[GROUP]
+            if asked := markers.question():
+                markers.note_answer(asked, markers.confirm(asked))
 
     passes()
     assert not any(value == b"aborted" for _, _, value in node.contents())
@@ -307,7 +310,7 @@ def test_an_aborted_transaction_does_not_return_without_its_marker_after_a_resta
 
 
 @everywhere
-def test_of_a_producer_that_has_left_only_the_last_marker_stays() -> None:
+def test_without_agreement_the_last_marker_of_a_producer_that_has_left_stays() -> None:
     node = Node(voters=(1, 2, 3), min_cleanable_ratio=0.0)
     for sequence in range(8):
         transact(node, sequence, b"a")
