@@ -70,6 +70,7 @@ class Decommission(Rebalance):
 
 class Reassignment(Moves):
     partitions: list[PlannedMove] = Field(min_length=1, max_length=10_000)
+    dry_run: bool = Field(False, description="Only return the plan.")
 
 
 class Restart(Request):

@@ -41,7 +41,8 @@ def task_routes(tasks: ClusterTasks) -> APIRouter:
     @needs(CHANGE)
     async def reassign(body: models.Reassignment) -> Response:
         """Move partitions to other nodes. Returns the task."""
-        return answer(await tasks.reassign(_plan(body.partitions) or [], body.at_a_time, body.bytes_per_second), 202)
+        found = await tasks.reassign(_plan(body.partitions) or [], body.at_a_time, body.bytes_per_second, body.dry_run)
+        return answer(found, 200 if body.dry_run else 202)
 
     @routes.post("/cluster/restart", tags=["changes"], status_code=202, responses=STARTED)
     @needs(CHANGE)

@@ -30,6 +30,7 @@ from broker.node.administration.kafka_requests import Administration
 from broker.node.administration.movement import Movement
 from broker.node.administration.operations import Operations
 from broker.node.administration.quorum import Quorum
+from broker.node.administration.room import Room
 from broker.node.administration.spreading import Spreading
 from broker.node.administration.task_runner import TaskRunner
 from broker.node.administration.tunnels import Tunnels
@@ -148,11 +149,12 @@ class Node:
         self._task_notes: dict[int, str] = {}
         self.health = Health(self.base, self.progress, self._task_notes)
         self.view = NodeView(self.base, self.progress, self.health)
-        self._movement = Movement(self.base, self.health)
+        self._room = Room(self.base, self.progress, self.health)
+        self._movement = Movement(self.base, self.health, self._room)
         self._spreading: Spreading | None = None
-        self._operations = Operations(self.base, self.progress, self.health)
+        self._operations = Operations(self.base, self.progress, self.health, self._room)
         self._history = History(self.base.stats, self.base.sampler, self.base.wall_time_ms, self._levels)
-        watched = (self.health.run, self._watch_groups, self._spread, self._history.run)
+        watched = (self.health.run, self._watch_groups, self._spread, self._room.run, self._history.run)
         self._watch = Housekeeping(self.base.clock, (), self.base.failure.fail, watched, self.base.store.groups, self.base.is_starved)
         self.diagnostics = Diagnostics(self.base, self.progress, self.health.local_tasks, self._gateway_host())
         self._warnings = SettingWarnings()
@@ -287,6 +289,7 @@ class Node:
         self.health.neighbours.serve()
         self._watch.start()
         self._movement.serve()
+        self._room.serve()
         self._admin = await serve(self.view, self._operations, self._movement, self.diagnostics, self.base.config.admin)
         if self.base.config.cpu_profile:
             await self._profile()

@@ -16,6 +16,7 @@ from cli.ctl.output import counted, table
 from cli.ctl.plans import MOVES_MAX, read_plan
 from cli.ctl.task import AtATimeFlag, ThrottleFlag, follow, limits
 
+REASSIGN = "/admin/cluster/reassign"
 MOVES = {"topic": "TOPIC", "partition": "PARTITION", "current": "REPLICAS", "replicas": "NEW REPLICAS", "size_bytes": "BYTES"}
 
 NodeArgument = Annotated[int, typer.Argument(help="Id of the node.", show_default=False)]
@@ -117,10 +118,25 @@ def reassign(
         rows = _named_moves(session, moves)
     else:
         raise usage("name a move, as in orders=1,2,4, or use --replicas")
+    wanted_rows = [{name: value for name, value in row.items() if name != "current"} for row in (rows[:MOVES_MAX] if dry_run else rows)]
+    request = {"partitions": wanted_rows, **limits(at_a_time, throttle)}
     if dry_run:
+        _check_room(session, request)
         return Answer(rows, table(rows, {name: title for name, title in MOVES.items() if name != "size_bytes"}))
-    wanted_rows = [{name: value for name, value in row.items() if name != "current"} for row in rows]
-    return _started(session, session.admin().post("/admin/cluster/reassign", {"partitions": wanted_rows, **limits(at_a_time, throttle)}), no_wait)
+    return _started(session, session.admin().post(REASSIGN, request), no_wait)
+
+
+def _check_room(session: Session, request: Mapping[str, Any]) -> None:
+    """The plan is made here, so it is also shown to a user who may only read, and by a cluster of an older release."""
+    from cli.ctl.admin import checked
+
+    reply = session.admin().ask(REASSIGN, {**request, "dry_run": True})
+    try:
+        checked(reply)
+    except CommandError as error:
+        if isinstance(reply.data, dict) and reply.data.get("error") == "no_room":
+            raise
+        typer.echo(f"warning: the plan was not compared with the free disk space: {error}", err=True)
 
 
 def _named_moves(session: Session, moves: list[str]) -> list[dict[str, Any]]:

@@ -20,6 +20,7 @@ from broker.metadata.operations.operations import CancelTask, LimitTask, StartTa
 from broker.metadata.planning.balance import Place, plan_balance, plan_without
 from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import AT_A_TIME, DECOMMISSION, REASSIGN, REBALANCE, RESTART, RESTORE, RUNNING, default_rate, progress_of
+from broker.node.administration.room import Room
 from broker.node.health.health import Health
 from broker.node.health.problems import named, nodes_text
 from broker.node.parts.base import NodeBase
@@ -69,9 +70,10 @@ def _state_of(image: MetadataImage, task: TaskImage, note: str, restores: Mappin
 class Movement:
     """Implements `admin_api.view.ClusterTasks`. A plan is a list of moves: topic, partition, current and new replicas, and size in bytes."""
 
-    def __init__(self, base: NodeBase, health: Health) -> None:
+    def __init__(self, base: NodeBase, health: Health, room: Room) -> None:
         self._base = base
         self._health = health
+        self._room = room
         self.loads = Loads({})  # replaced when the node serves
 
     def serve(self) -> None:
@@ -200,6 +202,7 @@ class Movement:
             moves = await self._plan(image, node) if plan is None else self._given(image, plan)
         except KafkaError as error:
             raise refusal(error) from error
+        await self._room.check_moves(moves, at_a_time)
         if dry_run:
             return await self._shown(image, moves)
         return await self._move(DECOMMISSION, f"decommission node {node}", moves, at_a_time, bytes_per_second, node)
@@ -210,13 +213,18 @@ class Movement:
         """Give every node its share of replicas, data and leaders. Returns the task, or with `dry_run` the plan. `plan`: exactly these moves."""
         image = self._image()
         moves = await self._plan(image, None) if plan is None else self._given(image, plan)
+        await self._room.check_moves(moves, at_a_time)
         if dry_run:
             return await self._shown(image, moves)
         return await self._move(REBALANCE, "rebalance", moves, at_a_time, bytes_per_second)
 
-    async def reassign(self, plan: Sequence[Json], at_a_time: int = AT_A_TIME, bytes_per_second: int | None = None) -> Json:
-        """Give partitions the replicas that the client names. Returns the task."""
-        moves = self._given(self._image(), plan)
+    async def reassign(self, plan: Sequence[Json], at_a_time: int = AT_A_TIME, bytes_per_second: int | None = None, dry_run: bool = False) -> Json:
+        """Give partitions the replicas that the client names. Returns the task, or with `dry_run` the plan."""
+        image = self._image()
+        moves = self._given(image, plan)
+        await self._room.check_moves(moves, at_a_time)
+        if dry_run:
+            return await self._shown(image, moves)
         names = named([f"{one['topic']}-{one['partition']}" for one in plan])
         return await self._move(REASSIGN, f"reassign {names}", moves, at_a_time, bytes_per_second)
 

@@ -16,6 +16,7 @@ from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.mirrors import MirrorRequests
 from broker.node.administration.part_restore import PartRestores
 from broker.node.administration.remote import RemoteRequests
+from broker.node.administration.room import Room
 from broker.node.administration.topic_restore import RestoreRequests
 from broker.node.administration.transfers import Transfers
 from broker.node.administration.upgrade import Upgrade
@@ -45,13 +46,13 @@ ENTRIES_KEPT = 1_000
 class Operations:
     """Implements `admin_api.view.ClusterOperations`."""
 
-    def __init__(self, base: NodeBase, progress: Progress, health: Health) -> None:
+    def __init__(self, base: NodeBase, progress: Progress, health: Health, room: Room) -> None:
         self._base = base
         self._progress = progress
         self._health = health
         self.upgrade = Upgrade(base, health, self._check_current)
         self.remote = RemoteRequests(base, progress, self._check_current)
-        self.restores = RestoreRequests(base, self._current_member)
+        self.restores = RestoreRequests(base, self._current_member, room)
         self.part_restores = PartRestores(base, self._current_member)
         self.users = Users(base)
         self.mirrors = MirrorRequests(base, health, lambda: self._member().mirrors)

@@ -15,6 +15,7 @@ from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REASSIGN, REBALANCE, REPLACE, running_task
 from broker.node.administration.movement import Json, Movement
+from broker.node.administration.room import NO_ROOM
 from broker.node.health.health import Health
 from broker.node.health.problems import nodes_text
 from broker.node.health.replacement import FREE_SHARE_USED
@@ -93,10 +94,16 @@ class Spreading:
                 self._due = False
                 return
             if full := self._without_room(moves):
-                log.warning("The rebalance is postponed: too little free disk space on %s; see chronik rebalance --dry-run", nodes_text(full))
-                self._base.troubles.report(POSTPONED, f"the rebalance is postponed: too little free disk space on {nodes_text(full)}")
+                self._postpone(f"too little free disk space on {nodes_text(full)}")
                 return
             task = await self._movement.rebalance(dry_run=False, plan=moves)
             log.info("The nodes have changed: %d partitions are rebalanced. To stop this, run: chronik task cancel %s", len(moves), task["id"])
         except Refused as refused:
-            log.info("The nodes have changed, but the rebalance is postponed: %s", refused)
+            if refused.code == NO_ROOM:
+                self._postpone(str(refused))
+            else:
+                log.info("The nodes have changed, but the rebalance is postponed: %s", refused)
+
+    def _postpone(self, why: str) -> None:
+        log.warning("The rebalance is postponed: %s; see chronik rebalance --dry-run", why)
+        self._base.troubles.report(POSTPONED, f"the rebalance is postponed: {why}")

@@ -27,6 +27,7 @@ from broker.node.administration.backup_reading import accept_gaps, read_backup
 from broker.node.administration.keeping_later import GONE, Keeping, plan, preview_keeping, remarks_on, skipped_span
 from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
 from broker.node.administration.replacing import name_for_replaced, preview
+from broker.node.administration.room import Room
 from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
@@ -46,9 +47,10 @@ SCHEMAS_TOPIC = "_schemas"
 class RestoreRequests:
     """Implements `admin_api.view.TopicRestore`. `member()` raises Refused unless this node's metadata is current."""
 
-    def __init__(self, base: NodeBase, member: Callable[[], Member]) -> None:
+    def __init__(self, base: NodeBase, member: Callable[[], Member], room: Room) -> None:
         self._base = base
         self._member = member
+        self._room = room
 
     async def topics(self, at_ms: int) -> Json:
         """The topics of the newest backup at or before a time."""
@@ -106,6 +108,8 @@ class RestoreRequests:
         groups, gaps = await self._groups(found, saved.topic, name)
         definition = self._define(found, saved, name)
         keeping, keeping_remarks = await self._keeping(found, saved, span, definition) if keep_later else (None, [])
+        later = keeping.later if keeping is not None else None
+        await self._room.check_restore(saved, later, TopicConfig.parse(definition.configs, self._base.settings), definition.replicas)
         present = self._base.image().topics.get(name) if replace else None
         partitions = len(saved.topic.partitions) if keeping is None else len(keeping.ends)
         offsets = saved.offsets if keeping is None else saved.offsets + sum(map(len, keeping.kept))
@@ -142,7 +146,6 @@ class RestoreRequests:
 
         new = NewTopic(name, partitions, definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
         positions = is_finalized_now and (bool(groups) or replace)
-        later = keeping.later if keeping is not None else None
         source_id = saved.topic.topic_id
         restoration = Restoration(new.topic_id, source_id, manifest.number, manifest.time_ms, offsets, "; ".join(remarks), positions, later=later)
         operation = StartRestore(new, restoration, what, self._base.wall_time_ms(), bytes_per_second, keep_as if present is not None else "")

@@ -62,7 +62,7 @@ class Move:
         async def work(process):
             node = process.node
             try:
-                return await getattr(Operations(node.base, node.progress, node.health).mirrors, method)(*arguments)
+                return await getattr(Operations(node.base, node.progress, node.health, node._room).mirrors, method)(*arguments)
             except Refused as refused:
                 return {"error": str(refused)}
 

@@ -5,9 +5,11 @@ were told. A topic is either closed to clients, or has exactly these records.
 """
 
 from dataclasses import dataclass
+from unittest.mock import patch
 
 from broker.backup.archive import Archive, manifest_name
 from broker.backup.restore.cluster.metadata import saved_image
+from broker.backup.restore.topic.task import running as node_restore
 from broker.coordinator.transactions.wire import METHOD_MARKERS
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.metadata.operations.operations import NewTopic
@@ -134,9 +136,10 @@ class TopicRestores(BucketCluster):
         for process in self._serving():
             restores = process.member.restores
             restores._context = restores._context._replace(short_of_disk=lambda: short)
-        self._start("remade", "second", None, 0)
-        self._wait_shown("second", "waiting: the disk of node 2 is nearly full")
-        self._outlast_backups("second")
+        with patch.object(node_restore, "frees_disk_soon", lambda partition: True):  # as for a large tiered topic
+            self._start("remade", "second", None, 0)
+            self._wait_shown("second", "waiting: the disk of node 2 is nearly full")
+            self._outlast_backups("second")
         short.clear()
         self._start("moved", "third", None, SLOW_BYTES_PER_SECOND // 10)
         self.bucket.failure_rate = 1

@@ -7,6 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from broker.node.administration.movement import Movement
+from broker.node.administration.room import Room
+from broker.node.parts.progress import Progress
 from tests.unit.metadata.support import Replica
 
 
@@ -29,9 +31,11 @@ def movement(replica: Replica, alive: set[int], unfit: Collection[int] = ()) -> 
         links=SimpleNamespace(call=call),
         wall_time_ms=lambda: 1_000,
         settings={},
+        tasks=SimpleNamespace(spawn=None),
         clock=SimpleNamespace(now_ms=lambda: 0),
         leaders=SimpleNamespace(leader_of=lambda group: (1, 1)),
     )
     health: Any = SimpleNamespace(alive=lambda: frozenset(alive), leader_id=lambda: 1, task_notes=dict, restores=dict, tasks_of_nodes=list)
+    health.disk = None
     health.unfit = frozenset(unfit)
-    return Movement(base, health)
+    return Movement(base, health, Room(base, Progress(), health))

@@ -53,7 +53,7 @@ async def test_any_node_cancels_a_task_and_its_process_ends(tmp_path: Path, monk
 
     def movement(node: int) -> Movement:
         health: Any = SimpleNamespace(task_notes=dict, restores=dict, tasks_of_nodes=lambda: [task], local_tasks=tasks if node == 2 else None)
-        return Movement(base_of(node, links=links), health)
+        return Movement(base_of(node, links=links), health, None)
 
     movement(2).serve()
     with pytest.raises(Refused, match="has no limits"):

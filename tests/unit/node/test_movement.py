@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -62,3 +63,18 @@ async def test_limits_are_refused_while_an_older_node_would_ignore_them() -> Non
     assert "an older version" in (await refused(node.reassign(wanted, bytes_per_second=5)))[1]
     await node.reassign(wanted, bytes_per_second=0)
     assert "an older version" in (await refused(node.limit_task("1", 2, None)))[1]
+
+
+@pytest.mark.parametrize("dry_run", [True, False])
+async def test_each_kind_of_move_and_its_preview_check_the_room(dry_run: bool) -> None:
+    async def no_room(moves: Any, at_a_time: int) -> None:
+        assert moves
+        raise Refused("no_room", "the moves do not fit", "make room")
+
+    replica = cluster()
+    node = movement(replica, {1, 2, 3, 4})
+    node._room = SimpleNamespace(check_moves=no_room)
+    wanted = [{"topic": "orders", "partition": 0, "replicas": [4]}]
+    for work in (node.decommission(3, dry_run), node.rebalance(dry_run), node.reassign(wanted, dry_run=dry_run)):
+        assert (await refused(work))[0] == "no_room"
+    assert not replica.machine.image.tasks

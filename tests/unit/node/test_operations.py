@@ -53,7 +53,7 @@ def world() -> Any:
     base.tasks = SimpleNamespace(spawn=None)
     health: Any = SimpleNamespace(alive=lambda: frozenset(world.alive), leader_id=lambda: 2)
     progress: Any = SimpleNamespace(member=SimpleNamespace(leadership=world.leadership))
-    world.operations = Operations(base, progress, health)
+    world.operations = Operations(base, progress, health, None)
     return world
 
 

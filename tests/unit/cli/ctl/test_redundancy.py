@@ -50,7 +50,20 @@ def test_the_plan_mends_exactly_the_topics_at_risk():
 def test_reassign_with_a_number_of_replicas(node, arguments, code, text):
     node.responses["/admin/cluster/partitions"] = [(200, rows(a=[1], b=[1]))]
     node.responses["/admin/cluster/members"] = [(200, members(1, 2, 3, 4, racks="xxyz"))]
+    node.responses["/admin/cluster/reassign"] = [(200, {"moves": []})]
     plan = json.loads(run(node, "reassign", "a", "--replicas", "3", "--dry-run", "--format", "json")[1])
     assert [move["replicas"] for move in plan] == [[1, 3, 4]]
     found = run(node, "reassign", *arguments.split())
+    assert found[0] == code and text in found[1]
+
+
+@pytest.mark.parametrize(
+    ("status", "error", "code", "text"),
+    [(409, "no_room", Exit.FAILED, "why; what to do"), (422, "invalid_request", Exit.OK, "not compared with the free disk space")],
+    ids=["no room", "an older release"],
+)
+def test_a_dry_run_asks_whether_the_moves_fit(node, status, error, code, text):
+    node.responses["/admin/cluster/partitions"] = [(200, rows(a=[1]))]
+    node.responses["/admin/cluster/reassign"] = [(status, {"error": error, "message": "why", "hint": "what to do"})]
+    found = run(node, "reassign", "a=2", "--dry-run")
     assert found[0] == code and text in found[1]

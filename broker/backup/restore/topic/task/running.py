@@ -17,6 +17,7 @@ from broker.backup.restore.topic.filling import Filler, Interrupted
 from broker.backup.restore.topic.later.api import Replaced
 from broker.backup.restore.topic.later.appending import LaterCopy, Source
 from broker.backup.restore.topic.reading import ChainReader
+from broker.backup.restore.topic.sizing import passes_through, saved_bytes
 from broker.io.tasks import OneAtATime, Spawn
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.levels import RELEASE_0_6, is_finalized
@@ -27,7 +28,7 @@ from broker.remote.bucket import BucketError
 from broker.remote.requests import Requests
 from chronik._kafka.errors import KafkaError
 from raft.api import Clock
-from wal.entry import GroupId
+from wal.entry import GroupId, group_id
 
 RETRY_MS = 2_000
 POLL_MS = 50
@@ -59,6 +60,14 @@ class Report(msgspec.Struct, frozen=True):
     obstacle: str = ""
 
 
+def frees_disk_soon(partition: Partition) -> bool:
+    """Whether the partition has sealed segments that tiering removes from a disk that is nearly full."""
+    if not passes_through(partition.config):
+        return False
+    sealed = partition.group.log.segments()[:-1]
+    return any(partition.local_start_offset < one.end_offset <= partition.last_stable_offset for one in sealed)
+
+
 class NodeRestore:
     """Its jobs end by themselves when the task has ended."""
 
@@ -67,6 +76,7 @@ class NodeRestore:
         self._task_id = task_id
         self._restoration = restoration
         self._saved: SavedTopic | None = None
+        self.saved_sizes: dict[bytes, int] = {}  # of all partitions by group, once this node has read the backup
         self._loading = asyncio.Lock()
         self._is_settled = False
         self._allowance = Allowance(context.requests.memory)
@@ -167,10 +177,15 @@ class NodeRestore:
                 if not self._context.requests.url:
                     raise BackupError("the node of its leader has no remote.url")
                 self._saved = await self._context.requests.call(partial(read_saved, self._restoration))
+                topic_id = self._restoration.topic_id
+                self.saved_sizes = {group_id(topic_id, number): saved_bytes(chain) for number, chain in self._saved.chains.items()}
             return self._saved
 
     def _hold_ms(self, partition: Partition, size_bytes: int) -> int:
-        """How long to wait before asking again. 0 admits `size_bytes`. Clients come first: a restore stops before it fills memory or a disk."""
+        """How long to wait before asking again. 0 admits `size_bytes`. Clients come first: a restore stops before it fills the memory.
+
+        On a disk that is nearly full it waits only for its own uploads. `broker.node.administration.room` ends a restore that does not fit.
+        """
         context = self._context
         group = partition.group_id
         now_ms = context.clock.now_ms()
@@ -178,7 +193,7 @@ class NodeRestore:
             self._short = context.short_of_disk()
             self._disk_check_ms = now_ms + DISK_CHECK_MS
         short = context.image().holders(group).intersection(self._short)
-        if short:
+        if short and frees_disk_soon(partition):
             self._obstacles[group] = f"the disk of node {min(short)} is nearly full"
             return DISK_CHECK_MS
         self._obstacles.pop(group, None)

@@ -80,6 +80,10 @@ class TopicRestores:
         for task_id, restoration in watched.items():
             self._watching.maybe_start(partial(self._watch_with_id, task_id, restoration), key=task_id)
 
+    def saved_sizes(self) -> dict[bytes, int]:
+        """See `NodeRestore`."""
+        return {group: size for restore in self._running.values() for group, size in restore.saved_sizes.items()}
+
     async def _watch_with_id(self, task_id: int, restoration: Restoration) -> None:
         with correlated(id_of_task(task_id)):
             await self._watch(task_id, restoration)
