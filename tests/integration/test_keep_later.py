@@ -134,6 +134,26 @@ def test_each_key_ends_with_its_newest_value_or_tombstone(cluster):
     assert {key: value for _, _, key, value, _ in read(cluster, "accounts")} == {b"ada": b"closed", b"bob": None}
 
 
+def test_a_transaction_whose_marker_compaction_has_removed_stays_aborted(cluster):
+    """The copy has the records of the backup, and no marker for them. The producer's next commit must not show them."""
+    settings = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01", "delete.retention.ms": "0"}
+    create(cluster, "totals", settings)
+    aborting, committing = in_transaction(cluster, "totals-1"), in_transaction(cluster, "totals-2")
+    write(aborting, "totals", [b"aborted"], key=b"ada")
+    write(committing, "totals", [b"committed"], key=b"bob")
+    at_ms = save(cluster)
+    aborting.abort_transaction(60)
+    committing.commit_transaction(60)
+    for number in range(10):  # five batches push the aborted one out of the producer's state, and further passes remove it and its marker
+        aborting.begin_transaction()
+        write(aborting, "totals", [b"%d" % number], key=b"eve")
+        aborting.commit_transaction(60)
+        wait_until("compaction", lambda number=number: values(cluster, "totals") == [b"committed", b"%d" % number])
+    before = read(cluster, "totals")
+    restore(cluster, f"totals --at {at_ms} {KEEP} --yes")
+    assert [record[2:] for record in read(cluster, "totals")] == [record[2:] for record in before]
+
+
 def test_groups_go_back_only_for_records_that_return(cluster):
     create(cluster, "jobs", {}, 2)
     ctl(cluster, "config set group workers share.auto.offset.reset=earliest")

@@ -37,6 +37,8 @@ class Source(NamedTuple):
     requests: Requests
     later: Later
     committed: Container[int]
+    may_lack_markers: bool = False
+    """The backup is so old that compaction may have removed the markers of the transactions that were open in it."""
 
 
 class LaterCopy:
@@ -77,12 +79,34 @@ class LaterCopy:
         """After a break, the next marker of a producer belongs to another transaction. So those that are open end here, as in any restore."""
         writer = self._writer
         first = await self._read(self._seam.start_offset)
-        first_offset = min(offsets_of(first.batches).start, self._seam.start_offset) if first.batches else self._seam.start_offset
-        if not continues(self._seam):
-            for producer_id in self._partition.producers.transactions.open:
-                writer.end_transaction(producer_id, producer_id in self._source.committed)
+        first_offset = offsets_of(first.batches).start if first.batches else self._seam.start_offset
+        ended = list(self._partition.producers.transactions.open)
+        if continues(self._seam):
+            ended = await self._compacted_away(first.ends) if self._source.may_lack_markers else []
+        else:
+            first_offset = min(first_offset, self._seam.start_offset)
+        for producer_id in ended:
+            writer.end_transaction(producer_id, producer_id in self._source.committed)
         writer.change(replace(writer.state, shift=max(writer.end_offset - first_offset, 0)))
         await self._wait_applied()
+
+    async def _compacted_away(self, ends: Ends) -> list[int]:
+        """The producers of whose open transaction the replaced partition has no batch left before the seam.
+
+        Its marker may be gone, too, and the producer's next commit would then show aborted records. An abort loses nothing: if these records were
+        committed, later ones have replaced them.
+        """
+        opened = self._partition.producers.transactions.open
+        gone = {producer_id: first_offset for producer_id, first_offset in opened.items() if first_offset >= ends.start_offset}
+        cut_offset = self._seam.cut_offset
+        position = min(gone.values(), default=cut_offset)
+        while gone and position < cut_offset:
+            batches = (await self._read(position)).batches
+            for batch in transactional(batches):
+                if gone.get(batch.producer_id, cut_offset) <= batch.base_offset < cut_offset:
+                    del gone[batch.producer_id]
+            position = offsets_of(batches).stop if batches else cut_offset
+        return list(gone)
 
     async def _copy_and_seal(self) -> None:
         writer = self._writer

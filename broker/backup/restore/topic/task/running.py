@@ -22,6 +22,7 @@ from broker.io.tasks import OneAtATime, Spawn
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.metadata.records import Later, Restoration
+from broker.partition.config import TopicConfig
 from broker.partition.copy_state import PROMOTED
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError
@@ -162,8 +163,18 @@ class NodeRestore:
             await filler.promote(committed)
             return
         await self._settle(later)
-        source = Source(context.replaced, context.requests, later, committed)
+        source = Source(context.replaced, context.requests, later, committed, self._may_lack_markers(partition, later))
         await LaterCopy(partition, writer, filler, source).run()
+
+    def _may_lack_markers(self, partition: Partition, later: Later) -> bool:
+        """The replaced topic may have got a shorter delete.retention.ms since the backup."""
+        image = self._context.image()
+        replaced = image.topics_by_id.get(later.topic_id)
+        task = self._task
+        if replaced is None or task is None or not partition.config.compacted:
+            return False
+        retention_ms = min(partition.config.delete_retention_ms, TopicConfig.parse(replaced.configs, {}).delete_retention_ms)
+        return task.started_ms - self._restoration.time_ms >= retention_ms
 
     async def _settle(self, later: Later) -> None:
         async with self._loading:
