@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from broker.backup.restore.topic.choosing import SavedTopic
+from broker.backup.restore.topic.settings import Definition
 from broker.backup.restore.topic.sizing import disk_bytes, passes_through, saved_bytes, with_later
 from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage, TaskImage
@@ -67,7 +68,8 @@ class Survey(NamedTuple):
     """Holds the answers of all brokers, and turns tasks into the copies that they have yet to make."""
 
     image: MetadataImage
-    settings: Mapping[str, object]
+    config_of: Callable[[Mapping[str, str]], TopicConfig]
+    """Parses the settings of a topic."""
     spaces: Mapping[int, Space]
 
     def room(self) -> dict[int, int]:
@@ -108,7 +110,7 @@ class Survey(NamedTuple):
         topic = self.image.topics_by_id.get(restoration.topic_id)
         if topic is None or restoration.whole:
             return []
-        config = TopicConfig.parse(topic.configs, self.settings)
+        config = self.config_of(topic.configs)
         copies = []
         for partition in topic.partitions:
             backup_bytes = max((space.saved.get(partition.group_id, 0) for space in self.spaces.values()), default=0)
@@ -195,13 +197,14 @@ class Room:
         restores = [task for task in _running(survey.image) if task.restoration is not None]
         self._check("the moves do not fit", survey.of_moves(moves, at_a_time), restores, survey)
 
-    async def check_restore(self, saved: SavedTopic, later: Later | None, config: TopicConfig, replicas: int) -> None:
+    async def check_restore(self, saved: SavedTopic, later: Later | None, definition: Definition) -> None:
         """Raises Refused if the topic cannot fit, wherever its replicas are placed."""
         survey = await self._survey([] if later is None else _groups_of_topic(self._base.image(), later.topic_id))
+        config = self._config_of(definition.configs)
         backups = {number: saved_bytes(chain) for number, chain in saved.chains.items()}
         numbers = range(len(saved.topic.partitions if later is None else later.seams))
         sizes = [survey.restored_bytes(backups.get(number, 0), later, number, config) for number in numbers]
-        copies = best_placement(sizes, replicas, survey.image.brokers, survey.room())
+        copies = best_placement(sizes, definition.replicas, survey.image.brokers, survey.room())
         self._check(f"the restore of {saved.topic.name} does not fit", copies, _running(survey.image), survey)
 
     @staticmethod
@@ -256,7 +259,10 @@ class Room:
         brokers = sorted(self._health.alive() & image.brokers.keys())
         answers = await asyncio.gather(*(self._ask(broker, wanted) for broker in brokers))
         spaces = {broker: space for broker, space in zip(brokers, answers, strict=True) if space is not None}
-        return Survey(image, self._base.settings, spaces)
+        return Survey(image, self._config_of, spaces)
+
+    def _config_of(self, configs: Mapping[str, str]) -> TopicConfig:
+        return TopicConfig.parse(configs, self._base.settings, self._base.config.storage.segment_size_bytes)
 
     async def _ask(self, broker: int, groups: Sequence[GroupId]) -> Space | None:
         if broker == self._base.node_id:

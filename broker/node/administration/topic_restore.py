@@ -109,7 +109,7 @@ class RestoreRequests:
         definition = self._define(found, saved, name)
         keeping, keeping_remarks = await self._keeping(found, saved, span, definition) if keep_later else (None, [])
         later = keeping.later if keeping is not None else None
-        await self._room.check_restore(saved, later, TopicConfig.parse(definition.configs, self._base.settings), definition.replicas)
+        await self._room.check_restore(saved, later, definition)
         present = self._base.image().topics.get(name) if replace else None
         partitions = len(saved.topic.partitions) if keeping is None else len(keeping.ends)
         offsets = saved.offsets if keeping is None else saved.offsets + sum(map(len, keeping.kept))
