@@ -43,6 +43,8 @@ NO_ROOM = "no_room"
 CALL_TIMEOUT_MS = 3_000
 CHANGE_TIMEOUT_MS = 30_000
 CHECK_EVERY_MS = 1_000
+PARTITIONS_PER_CHECK = 2_000
+"""A check walks over all moves and replicas. For each such number of them, the pause is longer by CHECK_EVERY_MS."""
 PATIENCE_MS = MEASURE_EVERY_MS + CHECK_EVERY_MS
 """A shortage must last this long. A node that has just deleted a replica has not measured its disk since."""
 MARGIN_BYTES_MAX = 128 << 20
@@ -218,10 +220,12 @@ class Room:
 
     def run(self, now_ms: int) -> None:
         """Called about twice a second."""
-        if not self._base.machine.serving or not _running(self._base.image()):
+        tasks = _running(self._base.image()) if self._base.machine.serving else []
+        if not tasks:
             self._short_since_ms = {}
         elif now_ms >= self._next_ms:
-            self._next_ms = now_ms + CHECK_EVERY_MS
+            partitions = len(self._base.store.groups) + sum(len(task.moves) for task in tasks)
+            self._next_ms = now_ms + CHECK_EVERY_MS * (1 + partitions // PARTITIONS_PER_CHECK)
             self._watching.maybe_start(partial(self._watch, now_ms))
 
     async def _watch(self, now_ms: int) -> None:
