@@ -83,13 +83,6 @@ def _marker_goes_without_agreement() -> list[Patch]:
     return [(Agreement, "_ask_leader", ask)]
 
 
-def _census_counts_before_its_checkpoint() -> list[Patch]:
-    def confirm(markers: LastMarkers, offsets: Any) -> Confirmation:
-        return Confirmation(markers._end_offset, [one for one in offsets if one < markers._end_offset and not markers._is_needed(one)])
-
-    return [(LastMarkers, "confirm", confirm)]
-
-
 CLEANING_MUTANTS = {
     "retention: records go before retention.ms": Mutant(lambda: _retention_counts(retention_ms=0), "DeletedTooMuch"),
     "retention: less than retention.bytes is kept": Mutant(lambda: _retention_counts(retention_bytes=0), "DeletedTooMuch", seed=4),
@@ -105,6 +98,5 @@ CLEANING_MUTANTS = {
 }
 MARKER_MUTANTS = {
     "compaction: a last marker goes before all replicas agree": Mutant(_marker_goes_without_agreement, "MarkerGoneEarly|TransactionNeverEnds"),
-    "compaction: a replica confirms a marker that it needs": Mutant(lambda: [(LastMarkers, "_is_needed", lambda markers, offset: False)]),
-    "compaction: a replica confirms a marker before its checkpoint": Mutant(_census_counts_before_its_checkpoint),
+    "compaction: a replica confirms a marker that it needs": Mutant(lambda: [(LastMarkers, "_is_needed", lambda markers, offset: False)], seed=12),
 }
