@@ -161,11 +161,14 @@ class Operator:
 
     def fill_all_disks(self) -> None:
         make_topic(self.cluster, "orders")
-        send_until_full(self.cluster, self.nodes)
-        task_id = self.begin(KEEP) if self.random.random() < 0.6 else None
+        restores = self.random.random() < 0.6
+        if restores:
+            self.fill_beside_a_restore()
+        else:
+            send_until_full(self.cluster, self.nodes)
         self.restart(self.random.sample(self.nodes, self.random.choice([1, 3])))
         remedy = self.random.choice([*REMEDIES, "larger disks"])
-        print(f"  restore: {task_id}, remedy: {remedy}")
+        print(f"  restores: {restores}, remedy: {remedy}")
         if remedy in REMEDIES:
             self.ctl(REMEDIES[remedy])
         else:
@@ -173,11 +176,21 @@ class Operator:
         wait_until("room", lambda: not any(map(is_full, self.nodes)))
         if remedy != "topic":
             self.ctl(REMEDIES["topic"])
-        if task_id is not None:
-            self.finish(task_id)
         self.wait_healthy()
+        if restores:
+            self.finish(self.begin(KEEP))
 
     # Their parts
+
+    def fill_beside_a_restore(self) -> None:
+        """The restore gives way, and another is refused."""
+        positions, handled = list(self.positions), set(self.handled)
+        task_id = self.begin(KEEP, held=True)
+        send_until_full(self.cluster, self.nodes)
+        said = ctl(self.cluster, f"task wait {task_id} --timeout {WAIT_S}", code=1)
+        assert "the rest does not fit" in said and f"{TOPIC} is as before the restore" in said
+        self.positions, self.handled = positions, handled
+        assert "does not fit" in ctl(self.cluster, f"backup restore {TOPIC} {KEEP} --yes --timeout {WAIT_S}", code=1)
 
     def begin(self, flags: str, held: bool = False) -> str:
         """The model takes the positions of the preview, after it has checked them. `held`: the restore makes next to no progress."""
