@@ -26,6 +26,7 @@ from chronik._kafka.protocol._generated.api_versions import (
     SupportedFeatureKey,
 )
 from chronik._kafka.protocol.api_table import ApiKey
+from raft.core.cluster_id import shown_id
 
 TELEMETRY_KEYS = (ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY)
 """Advertised only while there is a subscription: each librdkafka client that sees them writes a line to stderr."""
@@ -38,7 +39,7 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
     if (body.cluster_id is None) != (body.node_id == -1):
         return ApiVersionsResponse(error_code=ErrorCode.INVALID_REQUEST)
-    if body.cluster_id is not None and (body.cluster_id, body.node_id) != (services.broker.image.cluster_id, services.broker.node_id):
+    if body.cluster_id is not None and (body.cluster_id, body.node_id) != (shown_id(services.broker.image.cluster_id), services.broker.node_id):
         return ApiVersionsResponse(error_code=ErrorCode.REBOOTSTRAP_REQUIRED)
     if request.api_version >= 3:
         request.connection.software = body.client_software_name[:SOFTWARE_CHARACTERS_MAX], body.client_software_version[:SOFTWARE_CHARACTERS_MAX]

@@ -13,6 +13,7 @@ from broker.serving.routes import returning
 from broker.serving.services import Services
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse
+from raft.core.cluster_id import shown_id
 
 _BROKERS = 1
 _CONTROLLERS = 2
@@ -32,7 +33,7 @@ def handle(services: Services, request: Request, body: DescribeClusterRequest) -
         brokers.append(DescribeClusterBroker(broker_id=broker.node_id, host=host, port=port, rack=broker.rack, is_fenced=fenced))
     controller_id = services.broker.controller.controller_id
     response = DescribeClusterResponse(
-        cluster_id=image.cluster_id,
+        cluster_id=shown_id(image.cluster_id),
         controller_id=controller_id if controller_id in services.brokers(request).keys() - offline else -1,
         brokers=brokers,
     )

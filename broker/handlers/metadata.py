@@ -32,6 +32,7 @@ from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker
 from chronik._kafka.protocol.metadata import NO_OPERATIONS, TopicsWriter
 from chronik._kafka.security.acls import Operation, Resource
+from raft.core.cluster_id import shown_id
 from wal.entry import META_TOPIC, GroupId
 
 AUTO_CREATE_TIMEOUT_MS = 5_000
@@ -232,7 +233,7 @@ class MetadataHandler:
         candidates = controller_for_clients(services.broker), services.broker.node_id
         response = MetadataResponse(
             brokers=brokers,
-            cluster_id=image.cluster_id or None,
+            cluster_id=shown_id(image.cluster_id) or None,
             controller_id=next((node for node in candidates if node in listed), -1),
         )
         if body.include_cluster_authorized_operations:

@@ -39,10 +39,19 @@ RELEASE_0_5: Final = 10
 """All formats that 0.5.0 adds."""
 RELEASE_0_6: Final = 11
 """All formats that 0.6.0 adds."""
+RELEASE_0_7: Final = 12
+"""All formats that 0.7.0 adds. Older nodes would show another id for a cluster that begins with it (`raft.core.cluster_id`)."""
 
-FEATURE_LEVEL: Final = RELEASE_0_6
+FEATURE_LEVEL: Final = RELEASE_0_7
 """The highest level that this version knows. New clusters begin with it."""
-RELEASES: Final = {AUTOMATIC_MAX: "0.2.0", RELEASE_0_3: "0.3.0", RELEASE_0_4: "0.4.0", RELEASE_0_5: "0.5.0", RELEASE_0_6: "0.6.0"}
+RELEASES: Final = {
+    AUTOMATIC_MAX: "0.2.0",
+    RELEASE_0_3: "0.3.0",
+    RELEASE_0_4: "0.4.0",
+    RELEASE_0_5: "0.5.0",
+    RELEASE_0_6: "0.6.0",
+    RELEASE_0_7: "0.7.0",
+}
 """The first release that knows each level. A release that adds no format has no level of its own."""
 
 

@@ -1,12 +1,30 @@
-"""Cluster ids: 16 random bytes. Each forced recovery (`chronik admin force-membership`) adds one to the last four.
+"""Cluster ids: 16 bytes, stored in hex. Each forced recovery (`chronik admin force-membership`) adds one to the last four.
 
 So the nodes that a recovery left behind have another cluster id than the recovered cluster, and no session between them is possible.
+
+Clients get the id in Kafka's form, base64, if it begins with `_MARK`. Clusters from before 0.7.0 have 16 random bytes, and keep showing them in hex:
+outboxes, mirrors and exports have stored that text.
 """
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+
+_MARK = urlsafe_b64decode("Chronik-")
 _COUNTER_BYTES = 4
 _COUNTER_RANGE = 1 << 8 * _COUNTER_BYTES
+
+
+def new_cluster_id(random_bytes: bytes) -> bytes:
+    """The id of a new cluster, from 16 random bytes."""
+    return _MARK + random_bytes[len(_MARK) :]
+
+
+def shown_id(stored: str) -> str:
+    """The id as clients and operators see it. `stored`: in hex, or "" before there is one."""
+    if not stored.startswith(_MARK.hex()):
+        return stored
+    return urlsafe_b64encode(bytes.fromhex(stored)).decode().rstrip("=")
 
 
 def next_recovery(cluster_id: bytes) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from typing import Any
 
@@ -40,7 +41,8 @@ def in_sync(cluster: ProcessCluster) -> bool:
 
 def submit(node: NodeProcess, operation: Operation) -> SubmitResponse:
     """Send an operation on `__meta` to the controller, like another broker."""
-    cluster_id = bytes.fromhex(json.loads(node.get("/admin/cluster")[1])["cluster_id"])
+    shown = json.loads(node.get("/admin/cluster")[1])["cluster_id"]
+    cluster_id = bytes.fromhex(shown) if len(shown) == 32 else urlsafe_b64decode(shown + "==")
     payload = msgspec.msgpack.encode(SubmitRequest(os.urandom(16), "User:ANONYMOUS", operation))
     request = cluster_pb.CallRequest(method=METHOD_SUBMIT, sender=60_000, cluster_id=cluster_id, incarnation=1, payload=payload)
     with grpc.insecure_channel(f"127.0.0.1:{node.raft}") as channel:

@@ -46,6 +46,7 @@ def shape(text: str) -> list[str]:
     text = re.sub(r"^.* on the disk of node \d+\n", "", text, flags=re.MULTILINE)  # the fastest comes first
     text = re.sub(r"^Status: [A-Z]+: .*\n", "", text, flags=re.MULTILINE)  # of a group that has done nothing for a minute
     text = re.sub(r"^Fetch +(?:queue|decode|wait|read|respond|in all) .*\n", "", text, flags=re.MULTILINE)  # only if an earlier page has consumed
+    text = re.sub(r"\bChronik-[\w-]{14}", "N", text)  # cluster ids
     text = re.sub(r"(?<= )-(?=\d)", "", text)  # signs
     text = re.sub(r"\b\d+(?:\.\d)?[smhd](?:\d+[smh])?\b", "N", text)  # ages
     text = re.sub(

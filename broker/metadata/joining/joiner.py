@@ -34,6 +34,7 @@ from broker.metadata.operations.operations import REFUSALS, RegisterBroker, regi
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
+from raft.core.cluster_id import new_cluster_id
 from raft.core.replica_id import generation_of, node_of
 from wal.entry import META_GROUP
 
@@ -219,7 +220,7 @@ class Joiner:
 
     def _create(self, identity: Identity) -> BootstrapResult:
         if identity.state != "creating":
-            identity = msgspec.structs.replace(identity, state="creating", cluster_id=self._new_id().hex(), generation=0)
+            identity = msgspec.structs.replace(identity, state="creating", cluster_id=new_cluster_id(self._new_id()).hex(), generation=0)
             self._store.save(identity)
         return BootstrapResult(identity)
 

@@ -19,6 +19,7 @@ from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
 from broker.node.parts.refused import Refused
 from broker.node.parts.tracing import Wanted
+from raft.core.cluster_id import shown_id
 
 Json = Mapping[str, Any]
 
@@ -50,7 +51,7 @@ class Diagnostics:
         if not found:
             raise Refused("not_found", f"there is no consumer group {name}", "see /admin/groups; a new group appears after some seconds")
         built: dict[str, Any] = msgspec.to_builtins(found[0])
-        return {**built, "cluster_id": self._base.image().cluster_id}
+        return {**built, "cluster_id": shown_id(self._base.image().cluster_id)}
 
     async def trace(self, key: str, topic: str, wait_s: float) -> Json:
         """Trace the next Produce request that has a record with this key, on any node."""

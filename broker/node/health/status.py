@@ -30,6 +30,7 @@ from broker.node.parts.progress import Progress
 from broker.settings.live import required_mechanisms, security_protocol
 from broker.version import KAFKA_PROTOCOL, RAFT_PROTOCOL, VERSION, how_to_run_compiled, revision, running
 from chronik._base.address import join_address
+from raft.core.cluster_id import shown_id
 from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.group import RaftGroup
@@ -111,7 +112,7 @@ class NodeView:
     def cluster(self) -> Json:
         image = self._base.image()
         return {
-            "cluster_id": image.cluster_id,
+            "cluster_id": shown_id(image.cluster_id),
             "leader": self.leader(),
             "members": self.members(),
             "health": self.health()[1],
@@ -210,7 +211,7 @@ class NodeView:
             "how_to_run_compiled": how_to_run_compiled(),
             "kafka_protocol": KAFKA_PROTOCOL,
             "raft_protocol": RAFT_PROTOCOL,
-            "cluster_id": base.image().cluster_id or None,
+            "cluster_id": shown_id(base.image().cluster_id) or None,
             "stage": self._progress.stage,
             "roles": ["broker", "controller" if self._health.leader_id() == base.node_id else "voter" if self._is_voter() else "learner"],
             "pid": os.getpid(),

@@ -29,6 +29,7 @@ from broker.metadata.joining.bootstrap import Answer, BootstrapDecision, Cluster
 from broker.metadata.records import PrefixClaimed
 from broker.remote.threads import on_thread
 from chronik._values.size import size_text
+from raft.core.cluster_id import new_cluster_id
 
 DECISION = "decision"
 PAUSE_S_MIN = 0.01
@@ -70,7 +71,8 @@ class Creator:
         plan = next((status.plan for status in statuses.values() if status.plan), None)
         if plan is None:
             joiners = self._seeds.others.keys() - statuses.keys()
-            planner = Planner(self._machine.config, self._request, statuses, joiners, secrets.token_hex(16), secrets.token_hex(8))
+            cluster_id = new_cluster_id(secrets.token_bytes(16)).hex()
+            planner = Planner(self._machine.config, self._request, statuses, joiners, cluster_id, secrets.token_hex(8))
             return await on_thread(self._begin, planner)
         for node, status in statuses.items():
             self._check(node, status, plan)
