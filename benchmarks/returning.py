@@ -60,7 +60,7 @@ def measure_all(options: argparse.Namespace, directory: Path) -> dict[tuple[int,
     """By number of clients and system."""
     children, security = Children(), Security.create(directory / "certificates")
     children.guard()
-    found = {}
+    found: dict[tuple[int, str], Return] = {}
     for name in options.systems:
         system = SYSTEMS[name](children)
         system.security = security
