@@ -91,6 +91,7 @@ class Bucket:
     """
 
     def __init__(self, config: RemoteConfig, patience: Patience = NO_PATIENCE) -> None:
+        import obstore  # noqa: F401 - waits for another thread that imports it; the next line would not
         from obstore.exceptions import AlreadyExistsError, BaseError  # obstore does not survive a fork
 
         self.url = config.url.rstrip("/")
