@@ -21,6 +21,7 @@ from chronik._sql.loading.pointer import check_writes_no_topic
 from chronik._sql.names import Mention, Name, defines, mentions, selects_whole_rows, split_statements, table_names
 from chronik._sql.numbers.fitting import Fitting
 from chronik._sql.numbers.plans import Planner
+from chronik._sql.numbers.stand_ins import no_rows
 from chronik._sql.numbers.stored import StoredRows
 from chronik._sql.pitfalls import Pitfalls
 from chronik._sql.relation import adopt
@@ -63,6 +64,13 @@ class _Use(NamedTuple):
     is_latest: bool
 
 
+class _Frame(NamedTuple):
+    """A table that the user has added. `no_rows`: a query with its columns."""
+
+    rows: Any
+    no_rows: str
+
+
 class Engine:
     """One DuckDB connection, for one query at a time. `stop` and `progress` may be called from any thread.
 
@@ -87,7 +95,7 @@ class Engine:
         self._added: set[str] = set()
         self._files: dict[str, StoredRows] = {}
         """Those of the added tables whose types we have chosen."""
-        self._frames: dict[str, duckdb.DuckDBPyRelation] = {}
+        self._frames: dict[str, _Frame] = {}
         """The other added tables."""
         self._planner = Planner(self.connection)
         self._in_definitions: dict[str, _Use] = {}
@@ -126,7 +134,7 @@ class Engine:
             raise SqlError("query", "the query is empty; write one, such as: from orders limit 10")
         for statement in statements[:-1]:
             self.connection.sql(self.prepare(statement))
-        return self.connection.sql(self.prepare(statements[-1]), params=params)
+        return self.connection.sql(self.prepare(statements[-1], params), params=params)
 
     def maybe_copy(self, statement: str, params: object = None) -> duckdb.DuckDBPyRelation | None:
         """If it selects whole records of a topic of JSON: its rows, with the bytes of each value in a further column `_value`.
@@ -138,7 +146,7 @@ class Engine:
         topic = self._topic_of(name.text) if name is not None and selects_whole_rows(data, name.start, name.end) else None
         if topic is None or self.window.types:
             return None
-        prepared = self.prepare(statement)
+        prepared = self.prepare(statement, params)
         if topic in self._failures or not self.table(topic).is_json or "_value" in self.table(topic).schema.names:
             return None
         table = self.table(topic).with_value_bytes()
@@ -155,7 +163,7 @@ class Engine:
         """The JSON objects of the topics of the last query."""
         return [one for table in self._tables.values() for one in table.objects]
 
-    def prepare(self, statement: str) -> str:
+    def prepare(self, statement: str, params: object = None) -> str:
         """Register the topics that a statement names, and return it with these names in quotes. Executes nothing."""
         if _SHOW_TOPICS.fullmatch(statement):
             return f"select unnest([{', '.join(map(_string, self.topics()))}]::varchar[]) as name"
@@ -178,7 +186,7 @@ class Engine:
         named = mentions(data)
         self._mentions += named
         prepared = b"".join([*parts, data[end:]]).decode()
-        self._register(views, prepared)
+        self._register(views, prepared, params)
         self._note_cuts(uses, views, named)
         self._note_unused_types()
         if _DEFINITION.match(statement):
@@ -222,9 +230,10 @@ class Engine:
     def add_table(self, name: str, table: object) -> None:
         """A DataFrame, an Arrow table or a relation. It hides a topic of that name."""
         is_relation = isinstance(table, duckdb.DuckDBPyRelation)
-        self.connection.register(name, adopt(self.connection, table) if is_relation else table)  # type: ignore[arg-type]
+        rows: Any = adopt(self.connection, table) if is_relation else table  # type: ignore[arg-type]
+        self.connection.register(name, rows)
         self._added.add(name.lower())
-        self._frames[name] = self.connection.sql('from "{}"'.format(name.replace('"', '""')))
+        self._frames[name] = _Frame(rows, no_rows(self.connection.sql('from "{}"'.format(name.replace('"', '""')))))
 
     def add_rows(self, name: str, rows: StoredRows) -> None:
         """The rows of a load's files. Each statement may see their numbers with other types."""
@@ -244,13 +253,16 @@ class Engine:
         self._failures[name] = None
         return None
 
-    def _register(self, views: Mapping[str, _Use], statement: str) -> None:
+    def _register(self, views: Mapping[str, _Use], statement: str, params: object) -> None:
         for view in self._views:
             self.connection.unregister(view)
         self._views.clear()
         tables = self._tables_of(views)
         self._planner.remember(statement)
-        choice = Fitting(self._planner, statement, {**tables, **self._files}, self._frames).choose(self._report.note)
+        frames = {name: frame.no_rows for name, frame in self._frames.items()}
+        choice = Fitting(self._planner, statement, params, {**tables, **self._files}, frames).choose(self._report.note)
+        for name, frame in self._frames.items():
+            self.connection.register(name, frame.rows)
         for name, rows in self._files.items():
             self.connection.register(name, rows.retyped(choice[name]) if name in choice else rows.rows)
         writes_json = _COPY_TO_JSON.match(statement) is not None

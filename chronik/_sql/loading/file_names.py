@@ -9,6 +9,8 @@ from dataclasses import replace
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+import duckdb
+
 from chronik._sql.errors import SqlError
 from chronik._sql.loading.csv_options import CsvOptions
 from chronik._sql.loading.files import Selection
@@ -48,6 +50,14 @@ def file_names(statement: bytes, topics: Collection[str], evaluate: Evaluate) ->
     if _COPY_INTO_TABLE.match(statement):
         found = [one._replace(selection=None) for one in found]
     return sorted(found, key=lambda one: one.start)
+
+
+def value_of(connection: duckdb.DuckDBPyConnection, expression: str) -> Any:
+    """With its connection, this is an `Evaluate`."""
+    try:
+        return connection.sql(f"select {expression}\n").fetchall()[0][0]
+    except duckdb.Error as error:
+        raise LookupError(expression) from error
 
 
 def _maybe_file(name: Name, statement: bytes) -> FileName | None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import count
-from typing import Any
 
 import duckdb
 import pyarrow as pa
@@ -12,7 +12,7 @@ from pyarrow import types
 
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError
-from chronik._sql.loading.file_names import FileName, file_names, unchecked
+from chronik._sql.loading.file_names import FileName, file_names, unchecked, value_of
 from chronik._sql.loading.files import Files, Selection
 from chronik._sql.loading.inputs import Input, of_copy, of_relation
 from chronik._sql.loading.iso_times import with_times
@@ -62,7 +62,7 @@ class Query:
     def _with_views(self, statement: str, may_copy: bool = False) -> tuple[str, bool]:
         """Views of the checked rows replace the files. Also returns whether it selects whole rows of one."""
         data = statement.encode()
-        names = file_names(data, self._engine.topics(), self._value_of)
+        names = file_names(data, self._engine.topics(), partial(value_of, self._engine.connection))
         is_whole_file = len(names) == 1 and selects_whole_rows(data, names[0].start, names[0].end)
         views: dict[bytes, str] = {}
         parts = []
@@ -77,12 +77,6 @@ class Query:
             parts += [data[end : name.start], views[written].encode()]
             end = name.end
         return b"".join([*parts, data[end:]]).decode(), is_whole_file
-
-    def _value_of(self, expression: str) -> Any:
-        try:
-            return self._engine.connection.sql(f"select {expression}\n").fetchall()[0][0]
-        except duckdb.Error as error:
-            raise LookupError(expression) from error
 
     def _add_view(self, name: FileName, selection: Selection, is_whole_file: bool, may_copy: bool) -> str:
         """Returns its full name. It has a schema of its own, so that it can be called as DuckDB calls the file: orders for shop/orders.csv."""

@@ -2,6 +2,7 @@
 
 No type suits every statement: many digits make DuckDB round in a union, and few make it overflow in a product. So a statement keeps the types
 of its tables unless its plan would round. Then other types that hold the same values are tried, and the first with a safe plan is taken.
+A sum has 38 digits whatever it adds. So at last the decimals get so many zeros at their end that DuckDB drops nothing else.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from pyarrow import types
 
 from chronik._sql.numbers.digits import Digits, number_types, with_numbers
 from chronik._sql.numbers.plans import WHOLE_DIGITS_MIN, Planner, Risks, Tables
+from chronik._sql.numbers.stand_ins import with_stand_ins
 from chronik._sql.types import DIGITS_MAX, SCALE_MIN, SHORT_DIGITS_MAX
 
 ROOMY_DIGITS = 28
@@ -52,9 +54,10 @@ class _Number(NamedTuple):
 class Fitting:
     """The types for one statement. `others`: the tables that have the user's own types."""
 
-    def __init__(self, planner: Planner, statement: str, tables: Mapping[str, Numbers], others: Tables) -> None:
+    def __init__(self, planner: Planner, statement: str, params: object, tables: Mapping[str, Numbers], others: Tables) -> None:
         self._planner = planner
-        self._statement = statement
+        self._written = statement
+        self._params = params
         self._tables = tables
         self._others = others
 
@@ -67,13 +70,20 @@ class Fitting:
         cuts_long_numbers = self._cuts_long_numbers(own, risks)
         if not risks.roundings and not cuts_long_numbers:
             return {}
-        for choice in self._choices(with_doubles=cuts_long_numbers):
+        exact_scale = DIGITS_MAX if cuts_long_numbers else risks.exact_scale  # a plan does not show the digits of doubles
+        for choice in self._choices(cuts_long_numbers, risks.exact_scale):
             left = self._risks(choice)
-            is_safe = left is not None and not left.roundings and left.overflows <= risks.overflows
-            if left is not None and is_safe and not self._cuts_long_numbers(choice, left):
+            if left is None or left.overflows > risks.overflows:
+                continue
+            drops_only_zeros = all(one.kept >= exact_scale for one in left.roundings)
+            if drops_only_zeros and not self._cuts_long_numbers(choice, left):
                 return {name: kinds for name, kinds in choice.items() if kinds != own[name]}
         note(_warning(risks))
         return {}
+
+    @cached_property
+    def _statement(self) -> str:
+        return with_stand_ins(self._planner.connection, self._written, self._params, self._tables)
 
     def _risks(self, choice: Choice) -> Risks | None:
         schemas = {name: pa.schema(with_numbers(pa.struct(self._tables[name].schema), iter(kinds))) for name, kinds in choice.items()}
@@ -94,32 +104,42 @@ class Fitting:
     def _numbers(self) -> dict[str, list[_Number]]:
         return {name: list(_numbers_of(table)) for name, table in self._tables.items()}
 
-    def _choices(self, with_doubles: bool) -> Iterator[Choice]:
+    def _choices(self, with_doubles: bool, exact_scale: int) -> Iterator[Choice]:
         """First each number keeps its scale, with less and less room. A sum has 38 digits in any case, so only a common scale helps there."""
 
+        def type_of(number: _Number, digits_min: int, scale_min: int) -> pa.DataType:
+            return number.digits.type if _is_short_decimal(number.digits.type) else _type_of(number, digits_min, scale_min, with_doubles)
+
         def choice(digits_min: int, scale_min: int) -> Choice:
-            return {name: [_type_of(one, digits_min, scale_min, with_doubles) for one in numbers] for name, numbers in self._numbers.items()}
+            return {name: [type_of(one, digits_min, scale_min) for one in numbers] for name, numbers in self._numbers.items()}
 
         scales = sorted({one.needed.scale for numbers in self._numbers.values() for one in numbers if one.needed is not None})
         yield choice(ROOMY_DIGITS, 0)
         for scale in [0, *scales[1:]]:
             yield choice(SHORT_DIGITS_MAX + 1, scale)
             yield choice(1, scale)
+        yield {name: [_type_of(one, SHORT_DIGITS_MAX + 1, exact_scale, with_doubles) for one in numbers] for name, numbers in self._numbers.items()}
 
 
 def _numbers_of(table: Numbers) -> Iterator[_Number]:
     for digits, may_retype in zip(table.digits(), table.may_retype(), strict=True):
-        is_long_decimal = types.is_decimal128(digits.type) and digits.type.precision > SHORT_DIGITS_MAX
-        if not may_retype or not (is_long_decimal or digits.type == pa.float64()):
+        is_decimal = types.is_decimal(digits.type) and not types.is_decimal256(digits.type)
+        if not may_retype or not (is_decimal or digits.type == pa.float64()):
             yield _Number(digits, None)
         else:
             yield _Number(digits, digits if table.is_all_sampled else _with_room(digits))
 
 
+def _is_short_decimal(kind: pa.DataType) -> bool:
+    """Such a type leaves room for its neighbours, so only its sum needs another."""
+    return bool(types.is_decimal(kind) and kind.precision <= SHORT_DIGITS_MAX)
+
+
 def _with_room(sampled: Digits) -> Digits:
     """A later value that has still more digits is reported, like any that does not fit its column."""
     scale = sampled.scale if types.is_decimal(sampled.type) else max(sampled.scale, SCALE_MIN)
-    whole = min(max(sampled.whole + ROOM_DIGITS, WHOLE_DIGITS_MIN), DIGITS_MAX - scale)
+    declared = sampled.type.precision - scale if _is_short_decimal(sampled.type) else 0
+    whole = min(max(sampled.whole + ROOM_DIGITS, WHOLE_DIGITS_MIN, declared), DIGITS_MAX - scale)
     return Digits(sampled.type, max(whole, sampled.whole), scale)
 
 

@@ -1,7 +1,7 @@
 """Finds the places in DuckDB's plan of a statement where a number can be rounded or overflow.
 
 DuckDB gives two decimals a common type with the whole digits of the larger. If that needs more than 38 digits, it drops some after the point.
-Beside a double, any number becomes a double. It serializes no plan that reads Arrow, so the plan is made for empty tables of the same types.
+Beside a double, any number becomes a double. It serializes no plan that reads Arrow, so the plan is made for empty views of the same types.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import duckdb
 import pyarrow as pa
 
+from chronik._sql.numbers.stand_ins import no_rows
 from chronik._sql.types import DIGITS_MAX, SHORT_DIGITS_MAX
 
 WHOLE_DIGITS_MIN = 10
@@ -29,7 +30,8 @@ _WRITTEN_DOUBLE = re.compile(r"(::|\bas)\s*(double|float8)\b", re.IGNORECASE)
 _PLAN = "select json_serialize_plan(?, skip_null := true, skip_empty := true)"
 
 Node = dict[str, Any]
-Tables = Mapping[str, pa.Schema | duckdb.DuckDBPyRelation]
+Tables = Mapping[str, pa.Schema | str]
+"""By name, the columns of each table, or a query that has them and no rows."""
 
 
 class Rounding(NamedTuple):
@@ -48,55 +50,58 @@ class Risks:
     """The places where an integer or a decimal is passed on as a double."""
     overflows: int = 0
     """The sums and products whose type has little room."""
+    scale_max: int = 0
+    """The most digits after the point that the type of an expression has."""
+
+    @property
+    def exact_scale(self) -> int:
+        """No exact value of the statement has more digits after the point. Each rounding may have hidden some from the expressions after it."""
+        return self.scale_max + sum(one.scale - one.kept for one in self.roundings)
 
 
 class Planner:
-    """Plans statements on a second connection to the database. That sees the user's tables, views and macros, unless they are temporary."""
+    """Plans statements on the user's own connection, which alone sees temporary tables, views and macros."""
 
     def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
-        self._cursor = connection.cursor()
-        self._cursor.execute("set python_enable_replacements = false")
+        self.connection = connection
         self._written = {(SHORT_DIGITS_MAX, 3)}
         """The digits and scale of each decimal type that a statement has named, also in a view or macro. The first is that of a plain DECIMAL."""
+        self._wants_doubles = False
 
     def remember(self, statement: str) -> None:
+        """Note the casts that the user has written in the next statement."""
+        self._wants_doubles = _WRITTEN_DOUBLE.search(statement) is not None
         self._written.update((int(digits), int(scale or 0)) for digits, scale in _WRITTEN_DECIMAL.findall(statement))
 
     def risks(self, statement: str, tables: Tables) -> Risks | None:
-        """None if the statement has a mistake, or if DuckDB cannot serialize its plan, as with its own reader of CSV."""
+        """None if the statement has a mistake, or if DuckDB cannot serialize its plan. It unregisters the tables."""
         try:
             plan = json.loads(self._plan(statement, tables))
         except (duckdb.Error, RecursionError):
             return None
         if plan["error"]:
             return None
-        wants_doubles = _WRITTEN_DOUBLE.search(statement) is not None
         risks = Risks()
         for parent, node in _nodes(plan):
+            if isinstance(node.get("return_type"), dict):
+                risks.scale_max = max(risks.scale_max, _scale(node["return_type"]))
             if node["type"] == "OPERATOR_CAST":
                 is_literal = node["children"][0]["type"] == "VALUE_CONSTANT"
-                counts_doubles = _CHOOSING.fullmatch(parent) is not None and not is_literal and not wants_doubles
+                counts_doubles = _CHOOSING.fullmatch(parent) is not None and not is_literal and not self._wants_doubles
                 self._add_cast(node, risks, counts_doubles)
             elif _name(node) in _ARITHMETIC:
                 risks.overflows += _lacks_room(node["return_type"])
         return risks
 
     def _plan(self, statement: str, tables: Tables) -> str:
-        self._cursor.begin()
         try:
             for name, table in tables.items():
-                self._cursor.execute(f"create temp table {_quoted(name)} as {self._no_rows(table)}")
-            return str(self._cursor.execute(_PLAN, [statement]).fetchall()[0][0])
+                query = table if isinstance(table, str) else no_rows(self.connection.from_arrow(pa.Table.from_batches([], table)))
+                self.connection.register(name, self.connection.sql(query))
+            return str(self.connection.execute(_PLAN, [statement]).fetchall()[0][0])
         finally:
-            self._cursor.rollback()
-
-    def _no_rows(self, table: pa.Schema | duckdb.DuckDBPyRelation) -> str:
-        """A query with the columns of the table. A relation is not run, because some can be read only once."""
-        if isinstance(table, pa.Schema):
-            self._cursor.register("no rows", pa.Table.from_batches([], table))
-            return 'from "no rows"'
-        columns = (f"null::{kind} as {_quoted(name)}" for name, kind in zip(table.columns, table.types, strict=True))
-        return f"select {', '.join(columns)} limit 0"
+            for name in tables:
+                self.connection.unregister(name)
 
     def _add_cast(self, cast: Node, risks: Risks, counts_doubles: bool) -> None:
         for source, target in _pairs(cast["arguments"][0], cast["return_type"]):
@@ -146,13 +151,14 @@ def _digits(kind: Node) -> tuple[int, int]:
     return kind["type_info"]["width"], kind["type_info"].get("scale", 0)
 
 
+def _scale(kind: Node) -> int:
+    """The most digits after the point of the decimals in a type."""
+    return max((_digits(one)[1] for one, _ in _pairs(kind, kind) if one["id"] == "DECIMAL"), default=0)
+
+
 def _lacks_room(kind: Node) -> bool:
     """DuckDB keeps a result at 18 digits if its operands have no more, and at 38 in any case."""
     if kind["id"] != "DECIMAL":
         return False
     digits, scale = _digits(kind)
     return digits == SHORT_DIGITS_MAX or DIGITS_MAX - scale < WHOLE_DIGITS_MIN
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'

@@ -2,6 +2,7 @@
 
 import os
 import random
+from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -71,8 +72,28 @@ def test_a_long_product_of_prices_does_not_overflow(load):
     assert row == {"product": Decimal("112345678675308.6423123456789"), "price": Decimal("9999999.99")}
 
 
+@pytest.mark.parametrize(
+    ("query", "wanted"),
+    [
+        ("select sum(price * 0.015) as price from {0} union all select sum(price) from {0}", ["0.15435", "10.29"]),
+        ("select case when sum(price) > 1 then sum(price) * 0.95 else sum(price) end as price from {0} group by id order by id", ["9.7375", "0.04"]),
+        ("select greatest(sum(price), sum(price) * 1.19) * 1.07 as price from {0} union all select sum(price) from {0}", ["13.102257", "10.29"]),
+        ("select sum(price * price) as price from {0} union all select sum(price) from {0}", ["105.0641", "10.29"]),
+    ],
+)
+@pytest.mark.parametrize("table", ["'b.csv'", "'b.parquet'", "avro"])
+def test_sums_of_different_scales_keep_their_digits(lists, table, query, wanted):
+    rows = [{"id": 2, "price": Decimal("10.25")}, {"id": 3, "price": Decimal("0.04")}]
+    pq.write_table(pa.Table.from_pylist(rows), "b.parquet")
+    money = {"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2}
+    fields = [{"name": "id", "type": "int"}, {"name": "price", "type": money}]
+    schema_id = lists.source.register("avro-value", "AVRO", {"type": "record", "name": "Price", "fields": fields})
+    lists.source.produce("avro", *(lists.source.codec.encode(row | {"price": str(row["price"])}, schema_id) for row in rows))
+    assert ([row["price"] for row in lists.query(query.format(table))], lists.said) == (list(map(Decimal, wanted)), "")
+
+
 def test_a_rounding_that_no_types_prevent_is_named_with_a_cast_that_helps(lists):
-    query = "select sum(price * 0.015) as price from 'a.csv' union all select sum(price){} from 'a.csv'"
+    query = "create table t as from 'a.csv'; select sum(price * 0.015) as price from 'a.csv' union all select sum(price){} from t"
     lists.query(query.format(""))
     assert "with 4 and 1 digits after the point" in lists.said
     assert "DECIMAL(38,4)" in lists.said
@@ -117,10 +138,37 @@ def source():
         "select price from latest(short) union all select price from latest(long)",
         "select sum(price) from short union all select sum(price) from long",
         "create view v as select price from short; from v union all select price from long",
+        "create temp view v as select price from short; from v union all select price from long",
+        "create temp table t as select 1 as n; select price from short, t union all select price from long",
+        "create temp macro same(x) as x; select same(price) from short union all select price from long",
+        "begin; select price from short union all select price from long",
     ],
 )
 def test_a_query_across_topics_keeps_all_digits(source, query):
     assert (source.rows(query), source.warnings) == ([(Decimal("1.5"),), (THIRD,)], [])
+
+
+@pytest.mark.parametrize(
+    ("first", "params"),
+    [
+        ("select price * ? from short where _key in ?", [Decimal("1.0"), ["a", "b's"]]),
+        ("select price from short where _timestamp < $end + interval 1 day and price < $Most", {"end": datetime(2200, 1, 1), "most": 2.5}),
+        ("select price from short where $2 = '?' and $1 is null", [None, "?"]),
+        ("select price from short join 'a.csv' on a.id = 1", None),
+        ("select price from short join read_csv('a.csv', header = true) as ids on ids.id = 1", None),
+        ("select price from short, 'a.parquet' ids where ids.id = 1", None),
+    ],
+)
+def test_a_query_with_parameters_or_files_keeps_all_digits(source, tmp_path, monkeypatch, first, params):
+    monkeypatch.chdir(tmp_path)
+    Path("a.csv").write_text("id\n1\n")
+    pq.write_table(pa.table({"id": [1]}), "a.parquet")
+    rows = api.run(source, f"{first} union all select price from long", params, Window()).fetchall()
+    assert rows == [(Decimal("1.5"),), (THIRD,)]
+
+
+def test_a_parameter_keeps_its_digits(source):
+    assert api.run(source, "select least(price, ?) from short", [THIRD], Window()).fetchall() == [(THIRD,)]
 
 
 def test_a_topic_keeps_its_columns_in_a_query_that_rounds_nothing(source):
