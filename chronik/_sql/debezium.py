@@ -17,6 +17,8 @@ from pyarrow import types
 from chronik._sql.fixing import parts_of
 
 PLACEHOLDER = "__debezium_unavailable_value"
+EVENT_FIELDS = ("op", "before", "after", "__deleted", "schema", "payload")
+"""The columns by which a delete is recognized."""
 _BYTES = PLACEHOLDER.encode()
 _TEXTS = [
     PLACEHOLDER,

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import re
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from difflib import get_close_matches
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
@@ -16,9 +17,10 @@ import duckdb
 
 from chronik._sql.errors import SqlError
 from chronik._sql.hints import unused_hint
+from chronik._sql.latest import completed
 from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.loading.pointer import check_writes_no_topic
-from chronik._sql.names import Mention, Name, defines, mentions, selects_whole_rows, split_statements, table_names
+from chronik._sql.names import Mention, Name, defines, excluded_names, mentions, selects_whole_rows, split_statements, table_names
 from chronik._sql.numbers.fitting import Fitting
 from chronik._sql.numbers.plans import Planner
 from chronik._sql.numbers.stand_ins import no_rows
@@ -109,6 +111,7 @@ class Engine:
         self._names: list[str] | None = None
         self._tables: dict[tuple[str, Window], Table] = {}
         self._mentions = list(self._defined_mentions)
+        self._excluded: set[str] = set()
         self._pitfalls: list[Pitfalls] = []
         self._failures: dict[str, SqlError | None] = {}
         """Names that gave no table: the error of a topic, or None. It matters only if DuckDB then misses that table."""
@@ -159,9 +162,10 @@ class Engine:
         """By its name in SQL, the name in the data of each field that has another, for the topics of the last query."""
         return {path[-1]: name for table in self._tables.values() for path, name in table.renamed.items()}
 
-    def objects(self) -> list[Objects]:
-        """The JSON objects of the topics of the last query."""
-        return [one for table in self._tables.values() for one in table.objects]
+    def objects(self, of_files: Sequence[Objects] = ()) -> list[Objects]:
+        """The JSON objects of the topics and files of the last query, without the columns that it excludes."""
+        of_topics = (one for table in self._tables.values() for one in table.objects)
+        return [one.without(self._excluded) for one in (*of_files, *of_topics)]
 
     def prepare(self, statement: str, params: object = None) -> str:
         """Register the topics that a statement names, and return it with these names in quotes. Executes nothing."""
@@ -185,6 +189,7 @@ class Engine:
                 self._note_hidden(topic, is_string=data[name.start] == ord("'"))
         named = mentions(data)
         self._mentions += named
+        self._excluded |= excluded_names(data)
         prepared = b"".join([*parts, data[end:]]).decode()
         self._register(views, prepared, params)
         self._note_cuts(uses, views, named)
@@ -270,7 +275,8 @@ class Engine:
             table = own.retyped(choice[view]) if view in choice else own
             pitfalls = Pitfalls(table, self._mentions, self._report.note, views[view].is_latest, writes_json)
             self._pitfalls.append(pitfalls)
-            self.connection.register(view, Dataset(table, pitfalls.watch))
+            amend = partial(completed, table, self._report.note) if views[view].is_latest else None
+            self.connection.register(view, Dataset(table, pitfalls.watch, amend))
             self._views.add(view)
 
     def _tables_of(self, views: Mapping[str, _Use]) -> dict[str, Table]:

@@ -28,6 +28,7 @@ _JSON_OPERATOR = re.compile(rb"(\s*\[[^][']*\])*\s*(->|::\s*json\b|is\s+(not\s+)
 _PART = re.compile(rb"\s*(\.|\[\s*')")
 _WIDE_SPACE = re.compile(r"[^\S\x00-\x7f]|[\u200b\ufeff]")
 _ALL_COLUMNS = re.compile(rb'(select\s*\*\s*(exclude\b(?P<excluded>[\s\w,()"]+))?)?\bfrom\s*', re.IGNORECASE)
+_EXCLUDED = re.compile(rb'exclude\s*(\([^()]*\)|"[^"]*"|[\w.]+)', re.IGNORECASE)
 _NO_FIELDS = frozenset(b"_partition _offset _timestamp _key _headers _tombstone _error _raw".split())
 _CHOOSING_ROWS = re.compile(rb"\s*((as\s+)?\w+\s*)?(\b(where|qualify|order|limit|offset)\b.*)?", re.IGNORECASE | re.DOTALL)
 _MAKING_ROWS = frozenset({b"union", b"except", b"intersect", b"group", b"having"})
@@ -109,6 +110,12 @@ def selects_whole_rows(statement: bytes, start: int, end: int) -> bool:
     has_all_fields = head is not None and all(name.lower() in _NO_FIELDS for name in excluded)
     makes_rows = any(word in _MAKING_ROWS for _, word in tokens(statement))
     return has_all_fields and _CHOOSING_ROWS.fullmatch(statement[end:]) is not None and not makes_rows
+
+
+def excluded_names(statement: bytes) -> set[str]:
+    """The columns that a statement takes out of a `*`, in lower case."""
+    lists = (_EXCLUDED.match(statement, start) for start, word in tokens(statement) if word == b"exclude")
+    return {(quoted or bare).decode().replace('""', '"').lower() for one in lists if one for quoted, bare in _IDENTIFIER.findall(one[1])}
 
 
 def mentions(statement: bytes) -> list[Mention]:

@@ -17,7 +17,6 @@ from pyarrow import types
 
 from chronik._formats.text_types import ANY_NAME
 from chronik._sql.arrays import type_name
-from chronik._sql.debezium import left_out
 from chronik._sql.json_values import Literal, is_double, number_of
 from chronik._sql.names import Mention
 from chronik._sql.table import Table
@@ -54,7 +53,6 @@ class Pitfalls:
         suspects = [place.path for place in places if place.type == JSON and self._may_be_misused(place.path, is_whole_row)]
         rewritten = [place.path for place in places if place.type == JSON and self._writes_json]
         keyless = 0
-        incomplete: set[tuple[str, ...]] = set()
 
         def inspect(batch: pa.RecordBatch) -> None:
             nonlocal keyless
@@ -67,12 +65,6 @@ class Pitfalls:
                     rewritten.remove(path)
                     advice = "use `chronik sql --format json`, or copy to Parquet"
                     self._note(f"copy to JSON rounds {number} in {'.'.join(path)} of {self._table.name}, which has the type JSON; {advice}")
-            for path in sorted(left_out(batch).keys() - incomplete) if self._is_latest else ():
-                incomplete.add(path)
-                self._note(
-                    f"Debezium has left {'.'.join(path)} out of some updates of {self._table.name}, so latest() may show its placeholder. "
-                    "`chronik export --upsert` keeps the earlier value"
-                )
             if self._is_latest and keyless < 2:
                 keyless += batch["_key"].null_count
                 if keyless >= 2:

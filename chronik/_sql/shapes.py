@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from decimal import Decimal
 from functools import reduce
 from itertools import chain
@@ -34,6 +34,11 @@ class Objects(NamedTuple):
     """Those that some have as null."""
     are_rows: bool
     """They are whole values, and inside no other."""
+
+    def without(self, excluded: Collection[str]) -> Objects:
+        """The same rows after a query has dropped these columns, whose names are in lower case."""
+        gone = {name for name in self.names if self.are_rows and name.lower() in excluded}
+        return Objects(self.names - gone, self.absent - gone, self.nulled - gone, self.are_rows)
 
 
 class Shape:

@@ -40,6 +40,8 @@ _NO_FILE = "/dev/null/this DuckDB scans tables in a way that Chronik does not su
 
 Watch = Callable[[Sequence[str]], Callable[[pa.RecordBatch], None]]
 """Gets the columns of a scan when it begins, and returns a function that gets its batches before they are filtered."""
+Amend = Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]]
+"""Gets the batches of a scan, and returns those that the query sees."""
 
 
 class Table:
@@ -230,14 +232,16 @@ class Dataset(ds.FileSystemDataset):  # type: ignore[misc]
     To Arrow it is a dataset of one file that does not exist. So a DuckDB that bypasses `scanner` gets an error, and not an empty table.
     """
 
-    def __init__(self, table: Table, watch: Watch | None = None) -> None:
+    def __init__(self, table: Table, watch: Watch | None = None, amend: Amend | None = None) -> None:
         file_format = ds.IpcFileFormat()
         super().__init__([file_format.make_fragment(_NO_FILE, LocalFileSystem())], table.schema, file_format)
         self._table = table
         self._watch = watch
+        self._amend = amend
 
     def scanner(self, columns: Sequence[str] | None = None, filter: pc.Expression | None = None) -> Any:
-        return _Scanner(self._table.reader(columns, filter, self._watch))
+        reader = self._table.reader(columns, filter, self._watch)
+        return _Scanner(reader if self._amend is None else pa.RecordBatchReader.from_batches(reader.schema, self._amend(reader)))
 
 
 class _Scanner:

@@ -52,7 +52,7 @@ class Query:
         if self._is_copy:
             return of_copy(relation, key)
         reader = of_relation(relation)
-        objects = [*self._files.objects, *self._engine.objects()]
+        objects = self._engine.objects(self._files.objects)
         if not is_whole_file:
             return Input(reader.schema, reader, self._files.columns, self._engine.renamed() | self._renamed, objects=objects)
         names = [self._renamed.get(name, name) for name in reader.schema.names]

@@ -129,6 +129,9 @@ def test_values_that_debezium_leaves_out_are_kept(keyed, form):
     found = [plain({name: row.get("after", row)[name] for name in ("views", *LEFT_OUT)}) for row in rows]
     assert found == 2 * [{"views": 2} | {name: value for name, (value, _) in LEFT_OUT.items()}]
     assert keyed.warnings == []
+    row = {"envelope": "after.", "with schema": "payload.after.", "flattened": ""}[form]
+    newest = keyed.source.rows(f"select {row}text, {row}texts, {row}hstore.a from latest(t)")
+    assert (newest, keyed.source.warnings) == (2 * [("long", ["a", "b"], "b")], [])
 
 
 def test_bytes_and_maps_that_debezium_leaves_out_of_avro_are_kept(keyed):
@@ -151,6 +154,7 @@ def test_a_left_out_value_that_no_row_has_is_named_by_the_export_and_by_latest(k
     assert f"{PLACEHOLDER}: 2" in keyed.warnings[0]
     keyed.source.rows("select after.body from latest(t)")
     assert "left after.body out" in keyed.source.warnings[0]
+    assert f"{PLACEHOLDER}: 2" in keyed.source.warnings[0]
 
 
 def test_a_kept_value_outlasts_the_rebuild_of_a_row_that_did_not_fit(keyed):
@@ -205,6 +209,7 @@ def test_upserts_equal_a_table_whose_updates_leave_values_out(keyed, monkeypatch
         if step % 20 == 19:
             keyed.export()
             assert plain(dict(keyed.rows("_key", "after"))) == plain(table)
+            assert (plain(dict(keyed.source.rows("select _key, after from latest(t) where op <> 'd'"))), keyed.source.warnings) == (plain(table), [])
     assert keyed.warnings == []
 
 

@@ -86,3 +86,12 @@ def test_the_periods_of_pandas_in_parquet_are_named_also_in_a_process_without_pa
     said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     assert said.strip() == load.said
     assert load.said.startswith("column month has the type period[M] of pandas")
+
+
+@pytest.mark.parametrize("table", ["'a.jsonl'", "t"])
+@pytest.mark.parametrize("excluded", ["secret", '("Secret")', "(o.secret)"])
+def test_objects_gain_no_nulls_when_a_query_excludes_a_field(load, table, excluded):
+    lines = ['{"id": 1, "secret": "x"}', '{"id": 2, "count": 3, "secret": "y"}']
+    Path("a.jsonl").write_text("\n".join(lines))
+    load.source.produce("t", *map(str.encode, lines))
+    assert load.query(f"select * exclude {excluded} from {table} o") == [{"id": 1}, {"id": 2, "count": 3}]
