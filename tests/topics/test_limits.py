@@ -128,7 +128,8 @@ def test_debounced_values_wait_for_the_end_of_their_window_and_run_once(kafka, m
     hour = datetime.fromtimestamp(((time.time() + 600) // 3600 + 1) * 3600, UTC)
     for value in range(3):
         with monkeypatch.context() as patch:
-            patch.setattr("chronik._topics.topic.wall_time", lambda value=value: hour.timestamp() - 3600 + 1000 * value)
+            for module in ("topic", "outgoing"):
+                patch.setattr(f"chronik._topics.{module}.wall_time", lambda value=value: hour.timestamp() - 3600 + 1000 * value)
             edits.send(value, key="page", debounce=3600)
     assert {record.headers["chronik.deliver.at"] for record in edits.read()} == {hour.isoformat()}
     kafka.run()
