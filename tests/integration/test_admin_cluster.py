@@ -111,6 +111,7 @@ def test_health_reports_missing_nodes_and_quorum(cluster: ProcessCluster) -> Non
     wait_until("node 3 to be reported as unreachable", lambda: reachable() == [True, True, False])
     wait_until("a leader", lambda: one.get("/health")[0] == 200)  # two of three serve
     two.kill()
+    wait_until("node 2 to be reported as unreachable", lambda: reachable() == [True, False, False])
     wait_until("the missing quorum to be reported", lambda: one.get("/health")[0] == 503)
     body = json.loads(one.get("/health")[1])
     assert body["status"] == "unhealthy" and "quorum not reached: got 1/3, need 2" in body["reasons"][0], body
