@@ -60,19 +60,12 @@ class Verbatim:
         return data.decode() if self._kind is str else data
 
 
-def _plain_text(value: object) -> str:
-    """msgspec refuses each subclass of str, as in `Record.headers`."""
-    if isinstance(value, str):
-        return str.__str__(value)
-    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
-
-
 class WithMsgspec:
     """The codec for dataclasses, typed dicts, structs and plain types."""
 
     def __init__(self, kind: Any) -> None:
         self._kind = kind
-        self._encoder = msgspec.json.Encoder(enc_hook=_plain_text)
+        self._encoder = msgspec.json.Encoder()
         self._decoder = msgspec.json.Decoder(kind)
 
     def encode(self, value: Any) -> bytes | None:

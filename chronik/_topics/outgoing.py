@@ -11,7 +11,7 @@ from chronik._clock import wall_time
 from chronik._jobs.delays import DELIVER_AT, due_time_ms
 from chronik._jobs.headers import HEADERS
 from chronik._topics import tracing
-from chronik._topics.record import Headers, ReceivedText, header_bytes
+from chronik._topics.record import Headers, header_bytes, is_received
 from chronik._topics.times import seconds_of, time_ms_of
 
 log = logging.getLogger("chronik")
@@ -48,7 +48,7 @@ def traced(own: Headers) -> Sequence[tuple[str, bytes]]:
 
 def _acts(topic: str, name: str, content: str | bytes) -> bool:
     """Decide on one of Chronik's headers. That of a received record is left out without a warning."""
-    if isinstance(content, ReceivedText):
+    if is_received(name, content):
         return False
     advice = HEADERS[name].advice
     if advice is not None:

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Generic, TypeVar
 from uuid import UUID
+from weakref import WeakValueDictionary
 
 from chronik._formats.text_types import TYPES_HEADER
 from chronik._jobs.delays import due_time_ms
@@ -29,11 +30,8 @@ _KEEP_S_MIN = 3600
 """An id must outlast the transaction that stores it."""
 _NOT_FORWARDED = left_out(Way.FORWARD)
 
-
-class ReceivedText(str):
-    """The content of one of Chronik's headers in a `Record`. By this class, `send` tells it from one that the user has set."""
-
-    __slots__ = ()
+_owners: WeakValueDictionary[int, Record[object]] = WeakValueDictionary()
+"""The received records, by the `id` of each content that a forward leaves out. Serializers would refuse a subclass of `str` as the mark."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +110,8 @@ def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt:
     headers.pop(TYPES_HEADER, None)
     if headers:
         for name in _NOT_FORWARDED.intersection(headers):
-            headers[name] = ReceivedText(headers[name])
+            headers[name] = _own_copy(headers[name])
+            _owners[id(headers[name])] = record
     fields = {
         "value": value,
         "key": None if stored.key is None else stored.key.decode(errors=_LOSSLESS),
@@ -127,6 +126,17 @@ def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt:
     }
     object.__setattr__(record, "__dict__", fields)
     return record
+
+
+def _own_copy(text: str) -> str:
+    """Python shares the texts of one character, but not the result of a join."""
+    return "".join([text, ""])
+
+
+def is_received(name: str, content: str | bytes) -> bool:
+    """Return whether this very object is the header of a record that the program still has."""
+    owner = _owners.get(id(content))
+    return owner is not None and owner.headers.get(name) is content
 
 
 def due_time(headers: Sequence[tuple[str, bytes | None]]) -> datetime | None:

@@ -2,9 +2,12 @@
 
 import json
 import logging
+import pickle
 from datetime import UTC, datetime
 
+import msgspec
 import pytest
+import yaml
 
 import chronik
 from chronik._jobs.client import letters
@@ -42,7 +45,17 @@ def test_received_headers_stay_texts(kafka):
     first.send({}, at=datetime.fromisoformat(FAR))
     (record,) = first.read()
     second.send(dict(record.headers))
-    assert next(iter(second.read())).value == json.loads(json.dumps(record.headers)) == {"chronik.deliver.at": FAR}
+    assert next(iter(second.read())).value == {"chronik.deliver.at": FAR}
+    for dump in (json.dumps, msgspec.json.encode, yaml.safe_dump, pickle.dumps):
+        assert dump(record.headers) == dump({"chronik.deliver.at": FAR})
+
+
+def test_a_header_of_the_user_acts_although_a_record_has_the_same(kafka):
+    own = {"chronik.deliver.at": FAR, "chronik.failures": "1"}
+    first.send({}, headers=own)
+    (record,) = first.read()
+    second.send({}, headers=own)
+    assert next(iter(second.read())).headers == record.headers == own
 
 
 @pytest.mark.parametrize("name", HEADERS)
