@@ -29,7 +29,8 @@ Delivery = tuple[object, ...]
 END_S = 5.0
 """On the event loop, the end of an attempt waits so long for a database that hangs. Its rollback then goes on alone."""
 _NOT_COMMITTED = (
-    "the handler has returned without committing the transaction of is_new; commit before it returns, or roll back if the value needs no effect"
+    "the handler has returned without committing the transaction of is_new; commit before it returns, or roll back if the value needs no effect. "
+    "To go on after an error of the database, catch it outside a savepoint"
 )
 
 _in_test = ContextVar("in_test", default=False)

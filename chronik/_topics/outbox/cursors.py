@@ -15,8 +15,8 @@ Rows = list[Sequence[Any]]
 
 
 def is_a(found: object, module: str, *classes: str) -> bool:
-    """It imports no driver that the application has not."""
-    return module in sys.modules and isinstance(found, tuple(getattr(sys.modules[module], name) for name in classes))
+    """It imports no driver that the application has not. A module lacks its classes while another thread is importing it."""
+    return module in sys.modules and isinstance(found, tuple(getattr(sys.modules[module], name, ()) for name in classes))
 
 
 def execute(connection: Any, statement: str, parameters: Parameters) -> Rows:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import inspect, table
 from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
@@ -15,6 +16,9 @@ _WRITE = table("chronik_outbox").insert()
 """With this clause, a session that routes chooses the primary."""
 _ADVICE = 'pass the connection of your model, as in using=session.connection(bind_arguments={"mapper": Order})'
 
+last_chosen: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
+"""The connection for each session. To choose it again could run statements."""
+
 
 def connection_of_session(session: Any) -> Any:
     """Raises TopicError if the session has no database of its own, or has written only to another one."""
@@ -22,7 +26,7 @@ def connection_of_session(session: Any) -> Any:
     _flush(session)
     loaded = changed | _binds_of(session, map(itemgetter(0), list(session.identity_map.keys())))
     own = _own_bind(session, loaded)
-    connection = session.connection(bind_arguments={"bind": own})
+    connection = last_chosen[session] = session.connection(bind_arguments={"bind": own})
     others = loaded - {own}
     if not others or own in changed or _has_written(connection):
         return connection

@@ -10,14 +10,17 @@ from __future__ import annotations
 
 import os
 import sys
+import traceback
 from contextlib import closing
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from chronik._topics.outbox.cursors import is_a, query_on_async_cursor, query_on_cursor
 from chronik._topics.outbox.handled import HAS_ID, READ_MARK, Entry
 from chronik._topics.outbox.using import is_django, of_django
+from chronik._topics.outbox.watching import Watches
 
 _ACTIVE, _IN_TRANSACTION, _IN_ERROR = 1, 2, 3
 """libpq's statuses of a connection."""
@@ -33,13 +36,13 @@ class State(Enum):
     ENDED = auto()
     """The application has committed it, or has rolled it back."""
     DISCARDED = auto()
-    """Its connection was closed without either."""
+    """It was rolled back although the application has not asked for that: by a close, by a pool, or in place of a commit after an error."""
     UNDONE = auto()
     """It was rolled back or discarded, and the driver does not say which."""
 
 
 class Transaction:
-    """The transaction of one connection. It notices a `close` by wrapping that method of this one object, until `stop_watching`."""
+    """The transaction of one connection. From `watch` until `stop_watching`, it notices the calls that discard it."""
 
     is_async = False
 
@@ -48,8 +51,11 @@ class Transaction:
         self.entry = entry
         self.database_file: str | bytes | None = None
         """SQLite reports it when the id is stored. It is empty for a database in memory."""
-        self._closed_as: State | None = None
-        self._close_wrapper: object = None
+        self._watches = Watches()
+        self._is_watching = False
+        self._is_discarded = False
+        self._has_ended = False
+        """Further calls on the connection belong to other transactions."""
 
     def may_be_open(self) -> bool:
         """Return whether the connection is in any transaction. It does no I/O."""
@@ -57,16 +63,15 @@ class Transaction:
 
     @property
     def is_discarded(self) -> bool:
-        return self._closed_as is State.DISCARDED
+        return self._is_discarded
 
     def needs_check(self) -> bool:
         """Return False if the driver knows that the application has ended it."""
         return self.is_discarded or self.may_be_open()
 
     async def state(self) -> State:
-        if self.is_discarded:
-            return State.DISCARDED
-        return await self._confirmed_state() if self.may_be_open() else State.ENDED
+        state = await self._confirmed_state() if self.may_be_open() else State.ENDED
+        return State.DISCARDED if state is State.ENDED and self.is_discarded else state
 
     async def _confirmed_state(self) -> State:
         raise NotImplementedError
@@ -77,27 +82,26 @@ class Transaction:
             await result
 
     def watch(self) -> None:
-        """Call it after the statement. A closed connection would not say whether it had committed."""
-        attributes = getattr(self.connection, "__dict__", None)
-        if attributes is None or "close" in attributes:
-            return
-        close = self.connection.close
+        """Call it after the statement."""
+        if not self._is_watching:
+            self._is_watching = True
+            self._add_watches()
 
-        def watched_close(*arguments: object, **keywords: object) -> object:
-            self._notice_close()
-            return close(*arguments, **keywords)
-
-        attributes["close"] = self._close_wrapper = watched_close
+    def _add_watches(self) -> None:
+        self._watches.before_call(self.connection, "close", self._notice_close)
 
     def stop_watching(self) -> None:
-        attributes = getattr(self.connection, "__dict__", {})
-        if self._close_wrapper is not None and attributes.get("close") is self._close_wrapper:
-            del attributes["close"]
+        self._watches.stop()
+
+    def _notice_end(self, is_discarded: bool) -> None:
+        if not self._has_ended:
+            self._has_ended = True
+            self._is_discarded = is_discarded
 
     def _notice_close(self) -> None:
         """A close because of an exception is a rollback on purpose."""
-        if self._closed_as is None and self._close_would_discard():
-            self._closed_as = State.DISCARDED if sys.exception() is None else State.ENDED
+        if not self._has_ended and self._close_would_discard():
+            self._notice_end(is_discarded=not self._watches.is_handling_error)
 
     def _close_would_discard(self) -> bool:
         return self.may_be_open()
@@ -121,7 +125,41 @@ class _Libpq(Transaction):
         raise NotImplementedError
 
 
-class _Psycopg(_Libpq):
+class _Psycopg3(_Libpq):
+    """A transaction of psycopg. PostgreSQL answers a commit after an error with a rollback, and the driver does not raise."""
+
+    def _add_watches(self) -> None:
+        super()._add_watches()
+        self._watches.before_call(self.connection, "commit", self._notice_commit)
+        self._watches.before_call(self.connection, "rollback", self._notice_rollback)
+        self._watches.before_call(self.connection, "wait", self._notice_command)
+
+    def _notice_commit(self) -> None:
+        if self.may_be_open():
+            self._notice_end(is_discarded=_is_aborted(self.connection))
+
+    def _notice_rollback(self) -> None:
+        if self.may_be_open():
+            self._notice_end(is_discarded=not self._watches.is_handling_error and _is_called_by_pool())
+
+    def _notice_command(self) -> None:
+        """A `transaction()` block calls neither `commit` nor `rollback`, so any command may be its end."""
+        if not self.may_be_open():
+            self._has_ended = True
+        elif not self._has_ended:
+            self._is_discarded = _is_aborted(self.connection) and not self._watches.is_handling_error
+
+
+def _is_aborted(connection: Any) -> bool:
+    """It is false for a connection that is not libpq's."""
+    return getattr(getattr(connection, "info", None), "transaction_status", None) == _IN_ERROR
+
+
+def _is_called_by_pool() -> bool:
+    return any(frame.f_globals.get("__package__") == "psycopg_pool" for frame, _ in traceback.walk_stack(None))
+
+
+class _Psycopg(_Psycopg3):
     """It asks under the driver's lock, because a statement just after another thread's commit would begin a transaction."""
 
     async def _state_by_mark(self) -> State:
@@ -139,7 +177,7 @@ class _Psycopg(_Libpq):
         return State.OPEN if result.get_value(0, 0) == self.entry.mark.encode() else State.ENDED
 
 
-class _AsyncPsycopg(_Libpq):
+class _AsyncPsycopg(_Psycopg3):
     is_async = True
 
     async def _state_by_mark(self) -> State:
@@ -169,6 +207,7 @@ class _Asyncpg(Transaction):
     """Its connection keeps its last status when it is closed."""
 
     is_async = True
+    _has_statement_failed = False
 
     def may_be_open(self) -> bool:
         try:
@@ -176,8 +215,20 @@ class _Asyncpg(Transaction):
         except sys.modules["asyncpg"].InterfaceError:  # it is back in its pool
             return False
 
-    def watch(self) -> None:
-        """There is nothing to wrap."""
+    def needs_check(self) -> bool:
+        """The commit after a failed statement may not have been noticed yet."""
+        return self._has_statement_failed or super().needs_check()
+
+    def _add_watches(self) -> None:
+        self._watches.after_query(self.connection, self._notice_query)
+
+    def _notice_query(self, logged: Any) -> None:
+        """It stops watching at the end of the transaction, because that is impossible once the connection is back in its pool."""
+        command = logged.query.strip("; \n").lower()
+        if command in ("commit", "rollback"):
+            self._notice_end(is_discarded=command == "commit" and self._has_statement_failed)
+            self.stop_watching()
+        self._has_statement_failed = isinstance(logged.exception, sys.modules["asyncpg"].PostgresError)
 
     async def _confirmed_state(self) -> State:
         asyncpg = sys.modules["asyncpg"]
@@ -214,7 +265,7 @@ class _Sqlite(Transaction):
 
     def _was_closed_unseen(self) -> bool:
         """The `close` of sqlite3 cannot be wrapped."""
-        return self._close_wrapper is None and self._is_closed()
+        return not hasattr(self.connection, "__dict__") and self._is_closed()
 
     async def state(self) -> State:
         if self._was_closed_unseen():
@@ -269,17 +320,38 @@ class _Sqlalchemy(Transaction):
         bind = getattr(blocking, "bind", None)
         super().__init__(bind if is_a(bind, "sqlalchemy", "Connection") else blocking, entry)
         self._root: Any = None
+        self._is_statement_unfinished = False
+        """Between two statements, it means that the last one has failed, and that no rollback to a savepoint has followed."""
 
-    def watch(self) -> None:
+    def _add_watches(self) -> None:
+        from chronik._topics.outbox.sessions import last_chosen
+
         self._root = self.connection.get_transaction()
-        super().watch()
+        super()._add_watches()
+        if getattr(self._user, "sync_session", None) is self.connection:  # its close runs in another task, which does not see the exception
+            self._watches.before_call(self._user, "close", self._notice_close)
+        connection = last_chosen.get(self.connection, self.connection)
+        if is_a(connection, "sqlalchemy", "Connection"):
+            self._watches.on_event(connection, "before_cursor_execute", partial(self._notice_statement, is_unfinished=True))
+            self._watches.on_event(connection, "after_cursor_execute", partial(self._notice_statement, is_unfinished=False))
+            if connection.dialect.name == "postgresql":
+                self._watches.on_event(connection, "commit", self._notice_commit)
+
+    def _notice_statement(self, is_unfinished: bool) -> None:
+        self._is_statement_unfinished = is_unfinished
+
+    def _notice_commit(self) -> None:
+        if self.may_be_open() and self._is_statement_unfinished:
+            self._notice_end(is_discarded=True)
 
     def may_be_open(self) -> bool:
         present = self.connection.get_transaction()
         return present is not None and self._root in (None, present)
 
     def _close_would_discard(self) -> bool:
-        """After a failed flush, SQLAlchemy has rolled back and raised."""
+        """After a failed flush, SQLAlchemy has rolled back and raised. An AsyncConnection hides the exception that closes it."""
+        if self._is_statement_unfinished and is_a(self._user, "sqlalchemy.ext.asyncio", "AsyncConnection"):
+            return False
         return self.may_be_open() and bool(self.connection.get_transaction().is_active)
 
     async def _confirmed_state(self) -> State:
@@ -296,6 +368,28 @@ class _Sqlalchemy(Transaction):
         self.connection.rollback()
 
 
+class _Atomic(Transaction):
+    """The transaction of Django's `atomic`, which always ends it. After an error that was caught inside, the block rolls back and does not raise."""
+
+    def may_be_open(self) -> bool:
+        return False
+
+    def _add_watches(self) -> None:
+        self._depth = len(self.connection.savepoint_ids)
+        self._watches.before_call(self.connection, "commit", lambda: self._notice_end(is_discarded=_is_aborted(self.connection.connection)))
+        self._watches.before_call(self.connection, "set_rollback", lambda: self._notice_end(is_discarded=False))
+        self._watches.before_call(self.connection, "rollback", self._notice_rollback)
+        self._watches.before_call(self.connection, "savepoint_rollback", self._notice_savepoint_rollback)
+
+    def _notice_rollback(self) -> None:
+        self._notice_end(is_discarded=not self._watches.is_handling_error)
+
+    def _notice_savepoint_rollback(self) -> None:
+        is_around_id = len(self.connection.savepoint_ids) < self._depth
+        if is_around_id:
+            self._notice_rollback()
+
+
 _KINDS: tuple[tuple[type[Transaction], tuple[str, ...]], ...] = (
     (_Psycopg, ("psycopg", "Connection")),
     (_AsyncPsycopg, ("psycopg", "AsyncConnection")),
@@ -310,13 +404,14 @@ _KINDS: tuple[tuple[type[Transaction], tuple[str, ...]], ...] = (
 
 
 def transaction_for(using: Any, entry: Entry) -> Transaction | None:
-    """Return None if there is nothing to follow: Django's `atomic` always ends its transaction, and an unknown `using` is refused later."""
+    """Return None for an unknown `using`, which is refused later."""
     if is_a(using, "sqlalchemy.orm", "scoped_session") or is_a(using, "sqlalchemy.ext.asyncio", "async_scoped_session"):
         using = using()
     elif is_django(using):
-        django = of_django(using)
+        is_proxy = is_a(using, "django.utils.connection", "ConnectionProxy")
+        django = of_django(using.alias if is_proxy else using)
         if django.in_atomic_block and django.commit_on_exit:
-            return None
+            return _Atomic(django, entry)
         django.ensure_connection()
         using = django.connection
     return next((kind(using, entry) for kind, classes in _KINDS if is_a(using, *classes)), None)

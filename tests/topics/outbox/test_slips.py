@@ -9,14 +9,16 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
+from types import ModuleType
 
 import aiosqlite
 import asyncpg
 import psycopg
 import psycopg2
+import psycopg_pool
 import pytest
 import sqlalchemy as sa
 from sqlalchemy import orm
@@ -213,6 +215,160 @@ async def test_coroutines_that_share_one_connection_take_turns(kafka, shop):
 
         await handle(kafka, *names)
     assert effects(shop) == dict.fromkeys(names, 1)
+
+
+DIVISION = "select 1 / 0"
+DIVISION_ERRORS = (psycopg.DataError, asyncpg.DataError, sa.exc.DBAPIError)
+
+
+def run(connection, statement):
+    return connection.execute(sa.text(statement) if type(connection).__module__.startswith("sqlalchemy") else statement)
+
+
+@asynccontextmanager
+async def block(shop):
+    async with await psycopg.AsyncConnection.connect(shop.url) as connection, connection.transaction():
+        yield connection
+
+
+@asynccontextmanager
+async def pooled_block(shop):
+    async with asyncpg.create_pool(shop.url, min_size=1) as pool, pool.acquire() as connection, connection.transaction():
+        yield connection
+
+
+async def test_a_commit_after_a_caught_error_fails_the_attempt(kafka, shop, caplog):
+    """PostgreSQL turns it into a rollback. After a savepoint, the commit is real."""
+    kinds = {name: connect for name, connect in blocking_kinds(prepare(shop)).items() if name != "psycopg2"}
+    calls = Counter()
+
+    @handler(concurrency=1)
+    def work(name, record):
+        calls[name] += 1
+        with closing(kinds[name]()) as connection:
+            assert record.is_new(using=connection)
+            insert(connection, name)
+            savepoint = getattr(connection, "begin_nested", None) or connection.transaction
+            with suppress(*DIVISION_ERRORS), savepoint() if record.attempt > 1 else nullcontext():
+                run(connection, DIVISION)
+            connection.commit()
+            run(connection, "select 1")  # the close discards only this later transaction
+
+    await handle(kafka, *kinds)
+    assert (effects(shop), calls) == (dict.fromkeys(kinds, 1), dict.fromkeys(kinds, 2))
+    assert [NOT_COMMITTED in text for text in failures(caplog)] == [True] * len(kinds)
+
+
+async def test_a_block_that_ends_after_a_caught_error_fails_the_attempt(kafka, shop, caplog):
+    sessions = sa_async.async_sessionmaker(engine_of(prepare(shop), "asyncpg", sa_async.create_async_engine))
+    kinds = {"session": sessions.begin, "psycopg": partial(block, shop), "asyncpg": partial(pooled_block, shop)}
+
+    @handler()
+    async def work(name, record):
+        async with kinds[name]() as connection:
+            assert await record.ais_new(using=connection)
+            await insert(connection, name)
+            if record.attempt == 1:
+                with suppress(*DIVISION_ERRORS):
+                    await run(connection, DIVISION)
+
+    await handle(kafka, *kinds)
+    assert effects(shop) == dict.fromkeys(kinds, 1) and [NOT_COMMITTED in text for text in failures(caplog)] == [True] * len(kinds)
+
+
+async def test_asyncpg_may_go_on_after_a_savepoint(kafka, shop, caplog):
+    @handler()
+    async def work(name, record):
+        async with pooled_block(shop) as connection:
+            assert await record.ais_new(using=connection)
+            await insert(connection, name)
+            with suppress(*DIVISION_ERRORS):
+                async with connection.transaction():
+                    await run(connection, DIVISION)
+
+    prepare(shop)
+    await handle(kafka, "a")
+    assert effects(shop) == {"a": 1} and not failures(caplog)
+
+
+async def test_a_coroutine_may_catch_the_error_that_has_ended_its_block(kafka, shop, caplog):
+    engine = engine_of(prepare(shop), "asyncpg", sa_async.create_async_engine)
+    kinds = {
+        "session": partial(sa_async.AsyncSession, engine),
+        "connection": engine.connect,
+        "psycopg": partial(block, shop),
+        "asyncpg": partial(pooled_block, shop),
+    }
+
+    @handler()
+    async def work(name, record):
+        with suppress(*DIVISION_ERRORS):
+            async with kinds[name]() as connection:
+                assert await record.ais_new(using=connection)
+                await run(connection, DIVISION)
+
+    await handle(kafka, *kinds)
+    assert not failures(caplog)
+
+
+async def test_a_statement_after_a_caught_error_is_rolled_back(kafka, shop):
+    with closing(psycopg.connect(prepare(shop).url)) as connection:
+
+        @handler()
+        def work(name, record):
+            if record.is_new(using=connection):
+                if record.attempt == 1:
+                    with suppress(psycopg.DataError):
+                        run(connection, DIVISION)
+                insert(connection, name)
+            connection.commit()
+
+        await handle(kafka, "a")
+    assert effects(shop) == {"a": 1}
+
+
+async def test_an_exception_from_before_is_new_excuses_no_close(kafka, shop):
+    engine = engine_of(prepare(shop), "psycopg")
+
+    @handler()
+    def work(name, record):
+        try:
+            raise LookupError("not in the cache")
+        except LookupError:
+            with orm.Session(engine) as session:
+                assert record.is_new(using=session)
+                insert(session, name)
+                if record.attempt > 1:
+                    session.commit()
+
+    await handle(kafka, "a")
+    assert effects(shop) == {"a": 1}
+
+
+async def test_the_rollback_of_a_pool_is_not_that_of_the_handler(kafka, shop, caplog):
+    with psycopg_pool.ConnectionPool(prepare(shop).url, min_size=1, open=False) as pool:
+
+        @handler()
+        def work(name, record):
+            connection = pool.getconn()
+            try:
+                assert record.is_new(using=connection)
+                insert(connection, name)
+                if name == "rolled back":
+                    connection.rollback()
+                elif record.attempt > 1:
+                    connection.commit()
+            finally:
+                pool.putconn(connection)
+
+        await handle(kafka, "no commit", "rolled back")
+    assert effects(shop) == {"no commit": 1} and [NOT_COMMITTED in text for text in failures(caplog)] == [True]
+
+
+def test_a_driver_that_another_thread_is_importing_is_not_yet_in_use(shop, monkeypatch):
+    monkeypatch.setitem(sys.modules, "django.db.backends.base.base", ModuleType("base"))
+    with shop.transaction() as connection:
+        assert chronik.Record("a", group="g", id="1").is_new(using=connection)
 
 
 async def test_a_savepoint_is_no_commit(kafka, shop, caplog):
@@ -445,13 +601,15 @@ def test_a_test_shows_a_missing_rollback_and_a_missing_commit(kafka, shop, caplo
 
 DJANGO = """
 import asyncio, chronik, django
+from contextlib import nullcontext, suppress
 from django.conf import settings
 
 settings.configure(DATABASES={"default": %r})
 django.setup()
-from django.db import connection, transaction
+from django.db import DatabaseError, connection, transaction
 
 calls = []
+expected = %r
 
 @chronik.Topic("jobs", str).handler(group="g", backoff=0.01, concurrency=1)
 def work(name, record):
@@ -459,9 +617,34 @@ def work(name, record):
         if record.is_new(using=connection):
             connection.cursor().execute("insert into effects values (%%s)", [name])
 
+    def fail():
+        with transaction.mark_for_rollback_on_error():  # as Model.save does
+            connection.cursor().execute("select * from missing")
+
     if name == "manual" and record.attempt == 1:
         transaction.set_autocommit(False)
         store()
+    elif name.startswith("caught inside") and record.attempt == 1:
+        with transaction.atomic() if name.endswith("savepoint") else nullcontext(), transaction.atomic(), suppress(DatabaseError):
+            store()
+            fail()
+    elif name == "caught raw" and record.attempt == 1:
+        with transaction.atomic(), suppress(DatabaseError):
+            store()
+            connection.cursor().execute("select * from missing")
+    elif name == "caught outside":
+        with suppress(DatabaseError), transaction.atomic():
+            store()
+            fail()
+    elif name == "rolled back":
+        with transaction.atomic():
+            store()
+            transaction.set_rollback(True)
+    elif name == "savepoint":
+        with transaction.atomic():
+            store()
+            with suppress(DatabaseError), transaction.atomic():
+                fail()
     else:
         with transaction.atomic(), transaction.atomic():
             store()
@@ -469,11 +652,11 @@ def work(name, record):
 
 async def main():
     async with chronik.running():
-        while len(calls) < 3:
+        while len(calls) < len(expected):
             await asyncio.sleep(0.02)
 
 asyncio.run(main())
-assert sorted(calls) == ["atomic", "manual", "manual"]
+assert sorted(calls) == sorted(expected), calls
 """
 
 
@@ -481,6 +664,10 @@ def test_django(kafka, any_shop):
     url = sa.make_url(prepare(any_shop).url)
     settings = {"ENGINE": f"django.db.backends.{url.drivername.replace('sqlite', 'sqlite3')}", "NAME": url.database}
     settings |= {"HOST": url.host, "PORT": url.port, "USER": url.username}
-    jobs.send_many(["atomic", "manual"])
-    subprocess.run([sys.executable, "-c", DJANGO % settings], env=environment(kafka.celery_url()), check=True, timeout=2 * WAIT_S)
-    assert effects(any_shop) == {"atomic": 1, "manual": 1}
+    stored = ["atomic", "savepoint", "manual", "caught inside", "caught inside savepoint", "caught raw"]
+    names = [*stored, "caught outside", "rolled back"]
+    retried = stored[2:-1] if url.drivername == "sqlite" else stored[2:]  # SQLite goes on after an error
+    jobs.send_many(names)
+    program = DJANGO % (settings, names + retried)
+    subprocess.run([sys.executable, "-c", program], env=environment(kafka.celery_url()), check=True, timeout=2 * WAIT_S)
+    assert effects(any_shop) == dict.fromkeys(stored, 1)
