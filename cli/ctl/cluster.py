@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Annotated, Any
 
 import typer
@@ -43,15 +43,15 @@ def add_to(app: typer.Typer) -> None:
         command(app, name, ADMIN_READ)(function)
 
 
-def _health(session: Session, wait: str | None) -> dict[str, Any]:
-    """The health of the node that responds, when it has the state that is waited for, or after the timeout."""
+def _wait_for(session: Session, wait: str | None, ask: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+    """Return the answer of `ask` when it has the status that is waited for, or after the timeout."""
     if wait not in (None, "healthy"):
         raise usage(f"--wait '{wait}' is not known; write --wait healthy")
     end = time.monotonic() + session.timeout_s
     while True:
         late = time.monotonic() >= end
         try:
-            found: dict[str, Any] = session.admin().ask("/health").data
+            found = ask()
             if wait is None or late or found["status"] == wait:
                 return found
         except CommandError:
@@ -77,25 +77,38 @@ def _code(found: Mapping[str, Any]) -> Exit:
 
 def health(session: Session, wait: WaitFlag = None) -> Answer:
     """Show health with reasons. Exit code 1 if it is not."""
-    found = _health(session, wait)
+    found = _wait_for(session, wait, lambda: session.admin().ask("/health").data)
     return Answer(found, [found["status"], *problem_lines(found), *_notice_lines(found)], _code(found))
+
+
+def _summary(session: Session) -> dict[str, Any]:
+    """Return the cluster's summary with the fields of its health. One response has both, so the status and the nodes are of the same moment.
+
+    A node lists a silent peer at once, but reports it as a problem up to a second later. Meanwhile the cluster does not count as healthy.
+    """
+    summary: dict[str, Any] = session.admin().get("/admin/cluster")
+    found: dict[str, Any] = summary["health"]
+    silent = [one for one in summary["members"] if not one["reachable"]]
+    if silent and found["status"] == "healthy":
+        found = {**found, "status": "degraded", "reasons": [f"node {one['node_id']} ({one['addr']}) does not respond" for one in silent]}
+    return {**summary, **found}
 
 
 def status(session: Session, wait: WaitFlag = None) -> Answer:
     """Summarize the cluster. Exit code 1 if the cluster is not healthy."""
     from cli.ctl import redundancy, upgrade
 
-    found = _health(session, wait)
+    summary = _wait_for(session, wait, lambda: _summary(session))
     admin = session.admin()
-    summary, state = admin.get("/admin/cluster"), admin.ask("/admin/raft/state")
+    state = admin.ask("/admin/raft/state")
     commit_index = state.data["commit_index"] if state.status == 200 else None
     leader, members = summary["leader"], summary["members"]
     healthy = sum(_member_health(one) == "healthy" for one in members)
     at_risk = redundancy.at_risk(admin.get("/admin/cluster/partitions"))
     data = {
         "cluster_id": summary["cluster_id"],
-        "status": found["status"],
-        "reasons": found.get("reasons", []),
+        "status": summary["status"],
+        "reasons": summary.get("reasons", []),
         "leader": leader["node_id"] if leader else None,
         "term": leader["term"] if leader else None,
         "commit_index": commit_index,
@@ -108,9 +121,9 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
     }
     text = [
         f"Cluster: {summary['cluster_id']}",
-        f"Status: {found['status'].upper()}",
-        *problem_lines(found),
-        *_notice_lines(found),
+        f"Status: {summary['status'].upper()}",
+        *problem_lines(summary),
+        *_notice_lines(summary),
         f"Leader: node {leader['node_id']} (term {leader['term']})" if leader else "Leader: none",
         f"Nodes: {healthy}/{len(members)} healthy",
         f"Commit index: {cell(commit_index)}",
@@ -120,7 +133,7 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
         text += [f"Warning: {warning.text}", f"  {warning.remedy}"]
     if data["upgrade_finalized"] is False and (pending := admin.ask(upgrade.PATH)).status == 200:
         text += upgrade.summary(pending.data)
-    return Answer(data, text, _code(found))
+    return Answer(data, text, _code(summary))
 
 
 def _member_health(member: Mapping[str, Any]) -> str:

@@ -32,7 +32,7 @@ PARTITIONS = [
     {"topic": "orders", "partition": 0, "leader": -1, "replicas": [1, 3], "isr": [1, 3]},
     {"topic": "orders", "partition": 1, "leader": 1, "replicas": [1], "isr": [1]},
 ]
-CLUSTER = {"cluster_id": "c1", "leader": LEADER, "members": MEMBERS, "topics": 1, "partitions": 2}
+CLUSTER = {"cluster_id": "c1", "leader": LEADER, "members": MEMBERS, "health": DEGRADED, "topics": 1, "partitions": 2}
 
 
 class Node:

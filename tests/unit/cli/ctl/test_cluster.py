@@ -15,20 +15,33 @@ from benchmarks.ports import free_ports
 from cli.ctl.admin import Admin
 from cli.ctl.exits import CommandError, Exit
 from cli.ctl.quantiles import quantile
-from tests.unit.cli.ctl.support import DEGRADED, HEALTHY, LEADER, MEMBERS, PARTITIONS, Node, run
+from tests.unit.cli.ctl.support import CLUSTER, DEGRADED, HEALTHY, LEADER, MEMBERS, PARTITIONS, Node, run
+
+WELL = {**CLUSTER, "health": HEALTHY, "members": [MEMBERS[0], {**MEMBERS[0], "node_id": 3}]}
+JUST_SILENT = {**CLUSTER, "health": HEALTHY}
 
 
 def test_status_names_problems_and_what_to_do(node: Node) -> None:
+    node.responses["/admin/cluster"] = [(200, WELL), (200, CLUSTER)]
     assert run(node, "status") == (
         Exit.OK,
-        "Cluster: c1\nStatus: HEALTHY\nLeader: node 1 (term 4)\nNodes: 1/2 healthy\nCommit index: 120\nTopics: 1 with 2 partitions\n"
+        "Cluster: c1\nStatus: HEALTHY\nLeader: node 1 (term 4)\nNodes: 2/2 healthy\nCommit index: 120\nTopics: 1 with 2 partitions\n"
         "Warning: topic orders does not survive the loss of a node: a partition needs a majority of its replicas, so it needs them on three nodes\n"
         "  add a third node, then run chronik reassign --replicas 3 orders\n",
     )
-    node.responses["/health"] = [(503, DEGRADED)]
     code, text = run(node, "status")
     assert code == Exit.FAILED and "Status: DEGRADED\n- node 3 does not respond\n  start node 3\nLeader" in text
+    node.responses["/health"] = [(503, DEGRADED)]
     assert run(node, "health") == (Exit.FAILED, "degraded\n- node 3 does not respond\n  start node 3\n")
+
+
+def test_status_is_not_healthy_while_it_counts_a_silent_node(node: Node) -> None:
+    node.responses["/admin/cluster"] = [(200, JUST_SILENT)]
+    code, text = run(node, "status")
+    assert code == Exit.FAILED
+    assert "Status: DEGRADED\n- node 3 (node3:9093) does not respond\n" in text and "Nodes: 1/2 healthy" in text
+    found = json.loads(run(node, "status", "--format", "json")[1])
+    assert (found["status"], found["reasons"], found["healthy_nodes"]) == ("degraded", ["node 3 (node3:9093) does not respond"], 1)
 
 
 @pytest.fixture
@@ -44,6 +57,12 @@ def test_waits_until_the_cluster_is_healthy(node: Node, pauses_of_20_s: None) ->
     node.responses["/health"] = [(200, DEGRADED)]
     assert run(node, "health", "--wait", "healthy", "--timeout", "60")[0] == Exit.FAILED
     assert run(node, "health", "--wait", "wealthy")[0] == Exit.USAGE
+
+
+def test_status_waits_for_a_silent_node(node: Node, pauses_of_20_s: None) -> None:
+    node.responses["/admin/cluster"] = [(200, JUST_SILENT), (200, CLUSTER), (200, WELL)]
+    code, text = run(node, "status", "--wait", "healthy", "--timeout", "60")
+    assert code == Exit.OK and "Nodes: 2/2 healthy" in text
 
 
 def test_lists(node: Node) -> None:
