@@ -20,7 +20,6 @@ OWN_PAGE = "docs/reference/older-programs.md"
 MAY_NAME_A_PROGRAM = (
     "docs/operations/containers.md",  # the image starts one
     "ARCHITECTURE.md",  # it says which file has which program
-    "docs/adr/0100-three-tiers-of-tests.md",  # the tests start them
     "benchmarks/README.md",  # comparisons start older releases
 )
 """These pages show no command with an older name, either."""
