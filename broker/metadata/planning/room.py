@@ -1,6 +1,6 @@
 """Compares the replicas that a task writes with the room on the disks. Pure.
 
-It finds only what cannot fit in any order, so that no task is refused that might succeed. The workers of a machine share one disk.
+It finds only what cannot fit in any order, so that no task is refused that might succeed. The disks of a machine's workers count as one.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -64,6 +64,10 @@ class Space(msgspec.Struct, frozen=True):
     """Of the replicas that were asked for, by group."""
     saved: dict[bytes, int] = {}
     """The sizes in their backups of the partitions that are being restored, as far as it has read them."""
+    uploaded: dict[bytes, int] = {}
+    """The parts of `sizes` that tiering can remove, and that a new replica therefore needs no room for."""
+    device: int = 0
+    """Equal for the workers of a machine that share a disk."""
 
 
 class Survey(NamedTuple):
@@ -75,17 +79,21 @@ class Survey(NamedTuple):
     spaces: Mapping[int, Space]
 
     def room(self) -> dict[int, int]:
-        """By machine."""
-        free: dict[int, int] = {}
+        """By machine. Its workers may have disks of their own, and a full one takes no room from the others."""
+        disks: dict[int, dict[int, int]] = defaultdict(dict)  # free bytes by machine and device
         spare: Counter[int] = Counter()
         for broker, space in self.spaces.items():
             machine = machine_of(broker)
-            free[machine] = min(space.free_bytes, free.get(machine, space.free_bytes))
+            free = disks[machine]
+            free[space.device] = min(space.free_bytes, free.get(space.device, space.free_bytes))
             spare[machine] += space.spare_bytes
-        return {machine: free[machine] + spare[machine] for machine in free}
+        return {machine: _together(free.values()) + spare[machine] for machine, free in disks.items()}
 
     def largest(self, group: GroupId) -> int:
         return max((space.sizes.get(group, 0) for space in self.spaces.values()), default=0)
+
+    def _to_copy(self, group: GroupId) -> int:
+        return max((space.sizes.get(group, 0) - space.uploaded.get(group, 0) for space in self.spaces.values()), default=0)
 
     def _held(self, broker: int, group: GroupId) -> int:
         return self.spaces[broker].sizes.get(group, 0) if broker in self.spaces else 0
@@ -105,7 +113,7 @@ class Survey(NamedTuple):
             group = group_id(move.topic_id, move.partition)
             gaining = [broker for broker in move.replicas if broker not in move.current]
             freed = {broker: self._held(broker, group) for broker in move.current if broker not in move.replicas}
-            copies.append(Copy(self._missing(gaining, group, self.largest(group)), freed, runs=len(copies) < at_a_time))
+            copies.append(Copy(self._missing(gaining, group, self._to_copy(group)), freed, runs=len(copies) < at_a_time))
         return copies
 
     def _of_restore(self, restoration: Restoration) -> list[Copy]:
@@ -123,6 +131,11 @@ class Survey(NamedTuple):
     def restored_bytes(self, backup_bytes: int, later: Later | None, partition: int, config: TopicConfig) -> int:
         replaced_bytes = 0 if later is None else self.largest(group_id(later.topic_id, partition))
         return disk_bytes(with_later(backup_bytes, replaced_bytes, later, partition), config)
+
+
+def _together(free: Collection[int]) -> int:
+    """The free bytes of several disks; negative only if all are beyond their margins."""
+    return sum(one for one in free if one > 0) or max(free)
 
 
 def _running(image: MetadataImage) -> list[TaskImage]:
@@ -287,8 +300,13 @@ class Room:
         margin_bytes = min(reserve_bytes(disk.total_bytes) // 2, MARGIN_BYTES_MAX)
         image = base.image()
         given_up = (one.size_bytes for group, one in logs.items() if group != META_GROUP and base.node_id not in image.holders(group))
-        tiered = map(_tiered_bytes, member.replicas.by_id.values())
+        tiered = {group: _tiered_bytes(partition) for group, partition in member.replicas.by_id.items()}
         sizes = {bytes(group): logs[GroupId(group)].size_bytes for group in groups if group in logs}
         return Space(
-            disk.free_bytes - base.store.space_needed_bytes - margin_bytes, sum(given_up) + sum(tiered), sizes, member.restores.saved_sizes()
+            free_bytes=disk.free_bytes - base.store.space_needed_bytes - margin_bytes,
+            spare_bytes=sum(given_up) + sum(tiered.values()),
+            sizes=sizes,
+            saved=member.restores.saved_sizes(),
+            uploaded={bytes(group): size for group, size in tiered.items() if size and group in sizes},
+            device=disk.device,
         )

@@ -35,6 +35,7 @@ class DiskWatch:
         self._measuring = OneAtATime(spawn)
         self._error = ""
         self.free_bytes = self.total_bytes = 0
+        self.device = 0  # tells that disk from the others of the machine
         self.measure()
 
     def measure(self) -> None:
@@ -43,7 +44,8 @@ class DiskWatch:
             segments, *rest = self._disks.spaces()
             self.free_bytes = segments.free_bytes
             self.total_bytes = shutil.disk_usage(segments.path).total
-            others = (space for space in rest if os.stat(space.path).st_dev != os.stat(segments.path).st_dev)
+            self.device = os.stat(segments.path).st_dev
+            others = (space for space in rest if os.stat(space.path).st_dev != self.device)
             self._others = [(space, shutil.disk_usage(space.path).total) for space in others]
             paths = (segments.path, *(space.path for space, _ in self._others))
             self._inodes = {path: system.inodes(path) for path in paths}

@@ -17,7 +17,7 @@ from broker.metadata.operations.operations import BeginMoves, StartTask
 from broker.metadata.planning.room import Copy, Shortage, best_placement, shortages
 from broker.metadata.records import Later, PartitionMove, Seam
 from broker.metadata.tasks import FAILED, REASSIGN, RUNNING
-from broker.node.administration.room import MARGIN_BYTES_MAX, PATIENCE_MS, Room
+from broker.node.administration.room import MARGIN_BYTES_MAX, PATIENCE_MS, Room, Space, Survey
 from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
 from broker.remote.spans import Span
@@ -37,7 +37,7 @@ class Nodes:
         self.older = set()
         self.spawned = []
         self.now_ms = 0
-        self.served, self.disks, self.logs = {}, {}, {}
+        self.served, self.disks, self.logs, self.replicas = {}, {}, {}, {}
         self.rooms = {node: self._room(node) for node in (1, 2, 3, 4)}
         self.topic = self.image().topics["orders"]
 
@@ -47,7 +47,8 @@ class Nodes:
     def _room(self, node):
         partitions = self.image().topics["orders"].partitions
         self.logs[node] = {one.group_id: SimpleNamespace(size_bytes=100 * MIB) for one in partitions if node in one.replicas}
-        self.disks[node] = SimpleNamespace(free_bytes=1 << 40, total_bytes=1 << 40)
+        self.disks[node] = SimpleNamespace(free_bytes=1 << 40, total_bytes=1 << 40, device=1)
+        self.replicas[node] = {}
         base = SimpleNamespace(
             node_id=node,
             image=self.image,
@@ -59,7 +60,7 @@ class Nodes:
             controller=SimpleNamespace(submit=self._submit),
             wall_time_ms=lambda: 1_000,
         )
-        member = SimpleNamespace(replicas=SimpleNamespace(by_id={}), restores=SimpleNamespace(saved_sizes=dict))
+        member = SimpleNamespace(replicas=SimpleNamespace(by_id=self.replicas[node]), restores=SimpleNamespace(saved_sizes=dict))
         room = Room(base, SimpleNamespace(member=member), SimpleNamespace(disk=self.disks[node], alive=lambda: frozenset(self.rooms)))
         room.serve()
         return room
@@ -113,6 +114,29 @@ async def test_the_data_of_a_deleted_topic_counts_as_room():
     nodes.leave_room(4, 0)
     nodes.logs[4][group_id(bytes(range(16)), 0)] = SimpleNamespace(size_bytes=100 * MIB)
     await nodes.rooms[1].check_moves(nodes.moves_to_node_4(1), 10)
+
+
+async def test_a_move_needs_no_room_for_uploaded_records():
+    nodes = Nodes()
+    (move,) = nodes.moves_to_node_4(1)
+    segments = [SimpleNamespace(size_bytes=90 * MIB, end_offset=90), SimpleNamespace(size_bytes=10 * MIB, end_offset=100)]
+    group = SimpleNamespace(log=SimpleNamespace(segments=lambda: segments))
+    partition = SimpleNamespace(config=TopicConfig(tiered=True), tier=SimpleNamespace(end_offset=90), group=group)
+    for node in move.current:
+        nodes.replicas[node][group_id(move.topic_id, move.partition)] = partition
+    nodes.leave_room(4, 10)
+    await nodes.rooms[1].check_moves([move], 10)
+    nodes.leave_room(4, 9)
+    with pytest.raises(Refused, match=r"node 4 needs 10\.0 MiB"):
+        await nodes.rooms[1].check_moves([move], 10)
+
+
+@pytest.mark.parametrize(
+    ("free", "devices", "room"), [((70, 71), (7, 7), 70), ((70, 71), (7, 8), 141), ((-5, -5), (7, 7), -5), ((-5, 71), (7, 8), 71)], ids=str
+)
+def test_a_machine_has_the_room_of_each_disk_of_its_workers_once(free, devices, room):
+    spaces = {1 + number * WORKER_STRIDE: Space(free[number], device=devices[number]) for number in (0, 1)}
+    assert Survey(Nodes().image(), TopicConfig, spaces).room() == {1: room}
 
 
 async def test_a_node_of_an_older_release_is_not_judged():
