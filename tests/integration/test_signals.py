@@ -1,10 +1,12 @@
 """The table of signals in docs/reference/chronik.md, on real processes."""
 
+import fcntl
 import os
 import pty
 import signal
 import socket
 import subprocess
+import termios
 from contextlib import contextmanager
 
 import psutil
@@ -50,11 +52,11 @@ class Server:
         (self.folder / "server.properties").write_text(PROPERTIES.format(folder=self.folder, port=self.port, entry=entry))
 
     @contextmanager
-    def running(self, *flags, stdin=subprocess.DEVNULL):
+    def running(self, *flags, stdin=subprocess.DEVNULL, **options):
         own = {"CHRONIK_ADMIN_PORT": str(self.port + 2), "CHRONIK_CLUSTER_NODE_ADDR": f"127.0.0.1:{self.port + 1}", "CLUSTER_API_PORT": "0"}
         command = [*chronik.program(), "start", "--config", self.folder / "server.properties", *flags]
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, env=os.environ | own)
+            self.process = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, env=os.environ | own, **options)
         try:
             wait_until("the first login", lambda: self.log_in("old"))
             yield
@@ -116,12 +118,22 @@ def test_a_supervisor_restarts_its_workers_only_for_new_passwords(tmp_path):
 def test_a_node_stops_when_its_terminal_is_closed(tmp_path):
     server = Server(tmp_path)
     window, terminal = pty.openpty()
-    with server.running(stdin=terminal):
+    with server.running(stdin=terminal, start_new_session=True, preexec_fn=lambda: fcntl.ioctl(0, termios.TIOCSCTTY, 0)):
         os.close(terminal)
         server.send(signal.SIGHUP, "SIGHUP received")
         os.close(window)
-        server.send(signal.SIGHUP, "closed terminal")
         assert server.process.wait(WAIT_S) == 0
+        assert "closed terminal" in server.log.read_text()
+
+
+def test_a_node_in_the_background_reloads_after_its_terminal_was_closed(tmp_path):
+    server = Server(tmp_path)
+    window, terminal = pty.openpty()
+    with server.running(stdin=terminal):
+        os.close(terminal)
+        os.close(window)
+        server.send(signal.SIGHUP, "are the same as before")
+        assert server.log_in("old") == "first"
 
 
 def test_dev_passes_sighup_to_its_nodes(tmp_path):
