@@ -28,6 +28,7 @@ from broker.metadata.operations.prefixes import origin_of, read_only_prefixes
 from broker.metadata.records import encode_records
 from broker.remote.bucket import BucketError, MissingObject
 from broker.remote.store import Store
+from raft.core.cluster_id import shown_id
 
 CUT_TIMEOUT_MS = 5_000
 CUT_ATTEMPTS = 3
@@ -124,7 +125,7 @@ class Rounds:
         await self._store.check_owner(fresh=True)
         last, noted = await self._store.read(lambda bucket: (Archive(bucket).newest(), Archive(bucket).progress()))
         if last is not None and last.origin != origin_of(self._context.image()):
-            raise BackupError(f"remote.url has the backup of cluster {last.origin}; give this cluster another prefix")
+            raise BackupError(f"remote.url has the backup of cluster {shown_id(last.origin)}; give this cluster another prefix")
         if last != self.last:
             self.complete_ms = min([last.time_ms, *last.stale.values()]) if last is not None and last.history == self._history() else 0
         self.last, self._loaded, self._noted = last, True, noted is not None

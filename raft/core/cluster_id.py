@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
-_MARK = urlsafe_b64decode("Chronik-")
+_PREFIX = "Chronik-"
+_MARK = urlsafe_b64decode(_PREFIX)
 _COUNTER_BYTES = 4
 _COUNTER_RANGE = 1 << 8 * _COUNTER_BYTES
 
@@ -25,6 +26,11 @@ def shown_id(stored: str) -> str:
     if not stored.startswith(_MARK.hex()):
         return stored
     return urlsafe_b64encode(bytes.fromhex(stored)).decode().rstrip("=")
+
+
+def id_from_text(text: str) -> bytes:
+    """The id that `text` names, as it is shown or in hex."""
+    return urlsafe_b64decode(text + "==") if text.startswith(_PREFIX) else bytes.fromhex(text)
 
 
 def next_recovery(cluster_id: bytes) -> bytes:

@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 import grpc
 
 from chronik._base.correlation import correlated, current_id, usable_id
-from raft.core.cluster_id import is_recovery_of
+from raft.core.cluster_id import is_recovery_of, shown_id
 from raft.transport.channels import open_channel
 from raft.transport.login import ChannelLogin
 from raft.transport.options import (
@@ -74,10 +74,8 @@ class CallServer:
         if is_recovery_of(cluster_id, ours):  # no reason for the caller to doubt its own cluster
             raise RemoteError(FAILED_CODE, f"node {self._registry.identity.node} has data from before the cluster was recovered")
         if not (cluster_id == ours if cluster_id and ours else open_to_joiners):
-            raise RemoteError(
-                WRONG_CLUSTER_CODE,
-                f"node {self._registry.identity.node} belongs to cluster {ours.hex() or 'none'}, the caller to {cluster_id.hex() or 'none'}",
-            )
+            own, other = (shown_id(one.hex()) or "none" for one in (ours, cluster_id))
+            raise RemoteError(WRONG_CLUSTER_CODE, f"node {self._registry.identity.node} belongs to cluster {own}, the caller to {other}")
         if sender in self._registry.removed:
             raise RemoteError(WRONG_CLUSTER_CODE, f"node {sender} was removed from the cluster")
         if self._running >= RUNNING_MAX:

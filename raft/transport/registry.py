@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from chronik._base.errors import DataDirectoryError
 from raft.api import Lane, NetworkHandler
-from raft.core.cluster_id import is_recovery_of
+from raft.core.cluster_id import is_recovery_of, shown_id
 from raft.core.replica_id import NODE_ID_MAX
 from raft.transport.session import Receive, Session
 from raft.wire import NodeIdentity
@@ -75,7 +75,7 @@ class Registry:
             return outdated_text(sender)
         if cluster_id != identity.cluster_id:
             return (
-                f"node {identity.node} belongs to cluster {identity.cluster_id.hex()}, not to {cluster_id.hex() or 'none'}; "
+                f"node {identity.node} belongs to cluster {shown_id(identity.cluster_id.hex())}, not to {shown_id(cluster_id.hex()) or 'none'}; "
                 "check the seed nodes and addresses"
             )
         if target != identity.node:

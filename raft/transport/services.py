@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 import grpc
 from crc32c import crc32c
 
+from raft.core.cluster_id import shown_id
 from raft.core.message import Message, MessageType
 from raft.core.replica_id import NO_NODE, node_of, replica_of
 from raft.transport.options import RemoteError, same_bytes
@@ -213,7 +214,7 @@ class UnaryServices:
         if not request.cluster_id:
             text = "the request has no cluster_id; use the one that Heartbeat returns"
         else:
-            text = f"this node belongs to cluster {ours.hex() or 'none'}, not to {request.cluster_id.hex()}"
+            text = f"this node belongs to cluster {shown_id(ours.hex()) or 'none'}, not to {shown_id(request.cluster_id.hex())}"
         await context.abort(grpc.StatusCode.FAILED_PRECONDITION, text)
 
     async def _check_incarnation(self, request: Any, context: Any) -> None:

@@ -15,6 +15,7 @@ import msgspec
 from broker.config import WORKER_STRIDE, Seed
 from broker.metadata.joining.identity import Identity
 from broker.metadata.operations.operations import foreign_cluster_text
+from raft.core.cluster_id import shown_id
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -159,7 +160,7 @@ class BootstrapDecision:
         """Say what a node that may not create a cluster is waiting for."""
         waits = f"node {self.node_id} waits, with its Kafka port closed, until"
         if self.identity is not None and self.identity.cluster_id:
-            return f"{waits} a node of cluster {self.identity.cluster_id} answers; name one in seed_nodes"
+            return f"{waits} a node of cluster {shown_id(self.identity.cluster_id)} answers; name one in seed_nodes"
         creator = min(self.seeds)
         if creator.node_id < 0:
             if all(isinstance(info := answers.get(seed.node_id), ClusterInfo) and info.node_id == self.node_id for seed in self.other_seeds()):
@@ -207,6 +208,6 @@ class BootstrapDecision:
                 if cluster_id != own:
                     return Refuse(foreign_cluster_text(self.node_id, own, cluster_id))
         elif len(clusters) > 1:
-            named = ", ".join(f"{seed} to {cluster_id}" for cluster_id, seed in clusters.items())
+            named = ", ".join(f"{seed} to {shown_id(cluster_id)}" for cluster_id, seed in clusters.items())
             return Refuse(f"the seed nodes belong to different clusters ({named}); name only the nodes of one cluster in seed_nodes")
         return None

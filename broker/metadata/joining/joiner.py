@@ -34,7 +34,7 @@ from broker.metadata.operations.operations import REFUSALS, RegisterBroker, regi
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
-from raft.core.cluster_id import new_cluster_id
+from raft.core.cluster_id import new_cluster_id, shown_id
 from raft.core.replica_id import generation_of, node_of
 from wal.entry import META_GROUP
 
@@ -212,7 +212,7 @@ class Joiner:
         asked = {seed.address for seed in self.seeds if seed.node_id != own}
         named = await asyncio.gather(*map(ask, sorted(asked)))
         if foreign and not answered:
-            text = f"this data directory belongs to cluster {cluster_id}, but {foreign[0]}; "
+            text = f"this data directory belongs to cluster {shown_id(cluster_id)}, but {foreign[0]}; "
             raise DataDirectoryError(text + "correct seed_nodes or data_dir, or start with an empty data directory to join the other cluster")
         others = {member.address for voters in named for member in voters if member.address and node_of(member.replica_id) not in (own, *found)}
         await asyncio.gather(*map(ask, sorted(others - asked)))

@@ -33,6 +33,7 @@ from broker.settings.broker import AUTHORIZER, KEEP_DELETED
 from broker.settings.names import is_for_listeners
 from chronik._base.address import split_address
 from chronik._kafka.errors import ErrorCode, KafkaError
+from raft.core.cluster_id import shown_id
 from wal.entry import META_GROUP, GroupId
 
 REFUSALS = (ErrorCode.INVALID_REQUEST, ErrorCode.STALE_BROKER_EPOCH)
@@ -162,7 +163,7 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
 
 def foreign_cluster_text(node_id: int, own: str, found: str) -> str:
     return (
-        f"node {node_id} belongs to cluster {own}, but the cluster that it reached is {found}; "
+        f"node {node_id} belongs to cluster {shown_id(own)}, but the cluster that it reached is {shown_id(found)}; "
         "correct seed_nodes, or start with an empty data directory to join the other cluster"
     )
 

@@ -15,7 +15,7 @@ from broker.remote.owner import Owner
 from broker.remote.ownership import FOREIGN, UNMOUNTED, Deputy, NotOwner, Ownership
 from broker.remote.requests import Requests
 from chronik._kafka.errors import ErrorCode, KafkaError
-from raft.core.cluster_id import is_recovery_of
+from raft.core.cluster_id import is_recovery_of, shown_id
 
 
 def identity_of(directory: str) -> str:
@@ -43,7 +43,7 @@ class MetaClaims:
         if not is_finalized(base.image(), RELEASE_0_3):
             raise BucketError("the bucket is used after chronik upgrade finalize")
         if newest is not None and newest.origin != origin_of(base.image()):
-            raise NotOwner(f"it belongs to cluster {newest.cluster_id}", FOREIGN)
+            raise NotOwner(f"it belongs to cluster {shown_id(newest.cluster_id)}", FOREIGN)
         token = new_token(base.node_id, base.random_id()[:8])
         claim = ClaimPrefix(self._url, base.node_id, newest.token if newest else "", token, force, self._directory)
         try:
@@ -53,7 +53,7 @@ class MetaClaims:
                 raise BucketError(f"the cluster cannot confirm that it owns {self._url}: {error.message}") from error
             if newest is None:
                 raise NotOwner(error.message, UNMOUNTED) from error
-            reason = f"cluster {newest.cluster_id} has taken it over" if self._is_from_restore(newest) else error.message
+            reason = f"cluster {shown_id(newest.cluster_id)} has taken it over" if self._is_from_restore(newest) else error.message
             raise NotOwner(f"{reason} (last from {newest.address})") from error
         image = base.image()
         return Owner(newest.number + 1 if newest else 1, token, image.cluster_id, origin_of(image), base.links.own_address)

@@ -29,7 +29,7 @@ from broker.metadata.joining.bootstrap import Answer, BootstrapDecision, Cluster
 from broker.metadata.records import PrefixClaimed
 from broker.remote.threads import on_thread
 from chronik._values.size import size_text
-from raft.core.cluster_id import new_cluster_id
+from raft.core.cluster_id import new_cluster_id, shown_id
 
 DECISION = "decision"
 PAUSE_S_MIN = 0.01
@@ -104,7 +104,7 @@ class Creator:
             if isinstance(answer, ClusterInfo) and answer.cluster_id:
                 raise Refusal(
                     Cause.USAGE,
-                    f"nothing is restored, because seed {self._seeds.others[node]} belongs to cluster {answer.cluster_id}. "
+                    f"nothing is restored, because seed {self._seeds.others[node]} belongs to cluster {shown_id(answer.cluster_id)}. "
                     "To replace this node's disk, remove --restore-from and --take-over (docs/operations/disk-lost.md); "
                     "to restore, empty the data directories of all nodes",
                 )

@@ -11,7 +11,7 @@ from pathlib import Path
 from broker.backup.archive import Manifest, moment
 from broker.backup.restore.nodes.messages import Wanted
 from chronik._values.size import size_text
-from raft.core.cluster_id import is_recovery_of
+from raft.core.cluster_id import id_from_text, is_recovery_of, shown_id
 
 REPORT_FILE = "restored.txt"
 PROGRESS_S = 5.0
@@ -25,7 +25,7 @@ def say(text: str) -> None:
 
 
 def heading(wanted: Wanted, cluster_id: str, number: int) -> str:
-    return f"{_first_line(wanted)}\nBackup {number} has become cluster {cluster_id}.\n"
+    return f"{_first_line(wanted)}\nBackup {number} has become cluster {shown_id(cluster_id)}.\n"
 
 
 def _first_line(wanted: Wanted) -> str:
@@ -36,8 +36,10 @@ def other_origin(directory: Path, cluster_id: str, wanted: Wanted) -> str | None
     """The first line of the directory's report if that is of another restore, "" if it is of this one. None: its cluster was not restored."""
     path = directory / REPORT_FILE
     text = path.read_text(encoding="utf-8-sig", errors="replace") if path.exists() else ""
-    named = re.search(r"has become cluster ([0-9a-f]{32})", text)  # 0.3.0 names none
-    if not text or (named and named[1] != cluster_id and not is_recovery_of(bytes.fromhex(cluster_id), bytes.fromhex(named[1]))):
+    named = re.search(r"has become cluster ([0-9a-f]{32}|Chronik-[0-9A-Za-z_-]{14})", text)  # 0.3.0 names none
+    own_id = bytes.fromhex(cluster_id)
+    restored_id = id_from_text(named[1]) if named else own_id
+    if not text or (restored_id != own_id and not is_recovery_of(own_id, restored_id)):
         return None
     first_line = text.partition("\n")[0]
     return "" if first_line.rstrip("/") == _first_line(wanted) else first_line
