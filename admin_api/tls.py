@@ -16,6 +16,8 @@ from wal import system
 log = logging.getLogger("chronik_server")
 
 HANDSHAKES_MAX = 64
+STALLED_S = 0.5
+"""This port has few places for handshakes, so a few clients that stall must not hold them for long."""
 
 
 def certificates(config: TlsConfig) -> Certificates:
@@ -26,7 +28,7 @@ def certificates(config: TlsConfig) -> Certificates:
 class TlsPort:
     def __init__(self, config: TlsConfig) -> None:
         self._certificates = certificates(config)
-        self._handshakes = Handshakes(sys.maxsize, partial(log.debug, "admin port: %s"), HANDSHAKES_MAX, accepts_plain=True)
+        self._handshakes = Handshakes(sys.maxsize, partial(log.debug, "admin port: %s"), HANDSHAKES_MAX, accepts_plain=True, stalled_s=STALLED_S)
 
     def protocol(self, create: Callable[..., Any], **options: Any) -> asyncio.Protocol:
         """Stands before the protocol `create(**options)`."""

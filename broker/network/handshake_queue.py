@@ -24,10 +24,12 @@ Handshake = asyncio.Task[None]
 class HandshakeQueue:
     """Orders and limits the handshakes in progress. Each is a task, and leaves the queue when it ends.
 
-    `drop(handshake, why)` must cancel it. Invariant: a handshake is either in `_waiting` or in `_answered`; `_ready` is a part of `_waiting`.
+    `drop(handshake, why)` must cancel it. `stalled_s`: replaces STALLED_S.
+    Invariant: a handshake is either in `_waiting` or in `_answered`; `_ready` is a part of `_waiting`.
     """
 
-    def __init__(self, waiting_max: int, drop: Callable[[Handshake, str], None]) -> None:
+    def __init__(self, waiting_max: int, drop: Callable[[Handshake, str], None], stalled_s: float = 0) -> None:
+        self._stalled_s = stalled_s or STALLED_S
         self._waiting_max = waiting_max
         self._answered_max = min(ANSWERED_MAX, waiting_max // 2)
         self._drop = drop
@@ -82,9 +84,9 @@ class HandshakeQueue:
             return True
         loop = asyncio.get_running_loop()
         oldest, answered_s = next(iter(self._answered.items()))
-        left_s = answered_s + STALLED_S - loop.time()
+        left_s = answered_s + self._stalled_s - loop.time()
         if left_s <= 0:
-            self._give_up(oldest, f"its TLS handshake stood still for {STALLED_S:g} s, and others needed its place")
+            self._give_up(oldest, f"its TLS handshake stood still for {self._stalled_s:g} s, and others needed its place")
             return True
         if self._stall_timer is not None:
             self._stall_timer.cancel()

@@ -5,8 +5,10 @@ import random
 
 import pytest
 
+from admin_api import tls as admin_tls
 from broker.network import handshake_queue
 from broker.network.handshake_queue import HandshakeQueue
+from tests.conditions import until
 from tests.examples import examples
 
 WAITING_MAX, ANSWERED_MAX = 6, 3
@@ -70,3 +72,19 @@ async def test_random_steps(monkeypatch, stall):
         for task in port.tasks:
             task.cancel()
         await asyncio.wait(port.tasks)
+
+
+async def test_the_admin_port_does_not_wait_as_long_as_the_kafka_port_for_clients_that_stall(monkeypatch):
+    monkeypatch.setattr(handshake_queue, "STALLED_S", 1000.0)
+    monkeypatch.setattr(handshake_queue, "ANSWERED_MAX", 1)
+    monkeypatch.setattr(admin_tls, "certificates", lambda config: None)
+    port = Port()
+    port.queue = admin_tls.TlsPort(None)._handshakes._queue
+    port.queue._drop = port._drop
+    for number in range(2):
+        port.connect()
+        port.hellos[number].set()
+        await until(lambda: len(port.answered) == len(port.tasks), "the answer")
+    assert port.dropped == [0]
+    port.tasks[1].cancel()
+    await asyncio.wait(port.tasks)
