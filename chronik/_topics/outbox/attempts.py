@@ -19,7 +19,8 @@ from chronik._topics.errors import TopicError
 from chronik._topics.outbox.claims import Claim, LoopWaiter, Steps, Waiter, current_task, run_now, take_turn
 from chronik._topics.outbox.cursors import Rows
 from chronik._topics.outbox.handled import Entry
-from chronik._topics.outbox.transactions import State, transaction_for
+from chronik._topics.outbox.transactions.base import State
+from chronik._topics.outbox.transactions.choosing import transaction_for
 from chronik._topics.outbox.using import Query, aquery_in_transaction, is_django, query_in_transaction
 
 log = logging.getLogger("chronik")

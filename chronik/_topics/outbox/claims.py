@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from chronik._topics.errors import TopicError
-from chronik._topics.outbox.transactions import State, Transaction
+from chronik._topics.outbox.transactions.base import State, Transaction
 
 Result = TypeVar("Result")
 Steps = Coroutine[Any, Any, Result]
