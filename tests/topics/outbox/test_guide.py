@@ -61,7 +61,7 @@ def test_the_guide(kafka, postgres, tmp_path, monkeypatch):
     save(PROJECT | {"settings.py": settings})
     run(sys.executable, "-m", "django", "makemigrations", "shop")
     programs = dict(re.findall(r"```python\n# ([\w/]+\.py)\n(.*?)```", PAGE, re.DOTALL))
-    assert len(programs) == PAGE.count("```python")
+    assert len(programs) == PAGE.count("```python") - 1  # test_is_new.py runs the recipe for ids
     save(programs)
     assert "2 passed" in run(sys.executable, "-m", "pytest", "-q")
     run(sys.executable, "-m", "django", "migrate")
