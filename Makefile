@@ -123,11 +123,11 @@ test-fast: $(STAMP)
 
 # Quick tests of every layer, and real clusters of three nodes. tests/quick.py selects them, and random tests try a tenth of their examples.
 test: $(STAMP)
-	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m quick
+	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m '$(or $(TEST_MARKS),quick)'
 
 # All tests that are not slow, with all random examples.
 test-thorough: $(STAMP)
-	TEST_EXAMPLES=all $(RUN) -m 'not slow and not long'
+	$(MAKE) --no-print-directory test TEST_EXAMPLES=all TEST_MARKS='not slow and not long'
 
 # The slow tests that every change must pass: the simulator, the properties, the releases, and those that the guarantees cite.
 test-guarantees: $(STAMP)
