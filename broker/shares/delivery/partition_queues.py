@@ -41,7 +41,7 @@ class PartitionQueues:
         self.queues = {group: new_queue(group, stored, self) for group, stored in partition.shares.groups.items()}
         self._new_queue = new_queue
         self._has_dead = has_dead
-        """This function is told of each queue that has dying jobs."""
+        """This function is called with each queue that has dying jobs."""
         self._changed: dict[str, None] = {}
         self._deleted: dict[str, None] = {}
         partition.shares.lead(self)

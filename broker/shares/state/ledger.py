@@ -68,7 +68,7 @@ class Ledger:
         self._counts = counts
         """The node's metrics count records here, by what has happened to them."""
         self.is_by_key = False
-        """Only the key scheduler makes runs ready, and it is told of each lock that ends."""
+        """Only the key scheduler makes runs ready, and the ledger records each lock that ends for it."""
         self._ended: list[range] = []
         """These jobs were finished, given up or deleted since the last `take_ended`."""
         self._returned: list[range] = []

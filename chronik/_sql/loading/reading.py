@@ -1,4 +1,4 @@
-"""What the readers of CSV, JSON and Parquet get from a load, and what they return."""
+"""Defines the input and the result of a load's readers of CSV, JSON and Parquet."""
 
 from __future__ import annotations
 
