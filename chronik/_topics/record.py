@@ -51,6 +51,7 @@ class Record(Generic[T_co]):
         attempt: in a handler, 1 for the first try, 2 after the first failure, and so on.
         group: in a handler, its group.
         id: identifies the value within its topic, also when it is retried, resent or restored. It can be the idempotency key of another service.
+        is_last_attempt: in a handler, whether a failure of this call makes the value a dead letter. Never with `attempts=None`.
     """
 
     value: T_co
@@ -63,6 +64,7 @@ class Record(Generic[T_co]):
     attempt: int = 1
     group: str = field(default="", compare=False)
     id: str = field(default="", compare=False, repr=False)
+    is_last_attempt: bool = field(default=False, compare=False, repr=False)
 
     @property
     def due_at(self) -> datetime | None:
@@ -102,7 +104,9 @@ def delivery_of(record: Record[object]) -> attempts.Delivery:
     return record.group, record.topic, record.partition, record.offset, record.timestamp, record.attempt
 
 
-def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt: int = 1, group: str = "") -> Record[T]:
+def received(
+    value: T, topic: str, partition: int, stored: KafkaRecord, attempt: int = 1, group: str = "", is_last_attempt: bool = False
+) -> Record[T]:
     """With a hook, each call needs one. The constructor of a frozen dataclass would take several times as long."""
     record: Record[T] = object.__new__(Record)
     headers = headers_of(stored)
@@ -123,6 +127,7 @@ def received(value: T, topic: str, partition: int, stored: KafkaRecord, attempt:
         "attempt": attempt,
         "group": group,
         "id": id_of(stored, topic, partition),
+        "is_last_attempt": is_last_attempt,
     }
     object.__setattr__(record, "__dict__", fields)
     return record

@@ -376,7 +376,8 @@ class Worker:
             return
         record = None
         if self._caller.needs_record:
-            record = received(value, handler.topic, job.source.number, job.record, job.delivery, handler.group.name)
+            is_last = job.delivery >= handler.last_attempt
+            record = received(value, handler.topic, job.source.number, job.record, job.delivery, handler.group.name, is_last)
         call.began_s = monotonic()
         with tracing.processing(handler.topic, handler.group.name, job.source.number, job.record):
             await self._caller.call(call, value, record)

@@ -54,6 +54,22 @@ def test_the_last_exception_is_in_the_dead_letter(kafka):
     assert [(one.key, one.value) for one in chronik.Topic("dlq.billing", Order).read()] == [("ada", Order(1))]
 
 
+@pytest.mark.parametrize(("attempts", "expected"), [(1, [True]), (3, [False, False, True]), (None, [False] * 4)])
+def test_a_record_says_whether_a_failure_makes_a_dead_letter(kafka, attempts, expected):
+    seen = []
+
+    @orders.handler(group="billing", attempts=attempts)
+    def bill(order, record):
+        seen.append(record.is_last_attempt)
+        if record.attempt < 4:
+            raise KeyError("no price")
+
+    orders.send(Order(1))
+    kafka.run(bill, check=False)
+    assert seen == expected
+    assert [one.is_last_attempt for one in orders.read()] == [False]
+
+
 @pytest.mark.parametrize("error", [SystemExit(3), asyncio.CancelledError(), StopIteration(), GeneratorExit()], ids=repr)
 @pytest.mark.parametrize("is_async", [False, True])
 def test_no_exception_of_a_handler_stops_the_others(kafka, error, is_async):
