@@ -76,3 +76,22 @@ class PauseOutcome:
     group: str
     jobs: int
     paused_topics: list[str]
+
+
+@dataclass(frozen=True)
+class JobLoss:
+    """The jobs that one group would lose in one topic, by state. The dead ones are open letters, and `topic` is then their dead-letter topic."""
+
+    group: str
+    topic: str
+    states: dict[State, int]
+
+
+@dataclass(frozen=True)
+class JobLosses:
+    """The unfinished jobs and open letters that a change drops. `uncounted`: why there may be more."""
+
+    unfinished_jobs: int
+    open_letters: int
+    queues: list[JobLoss]
+    uncounted: list[str]
