@@ -1,25 +1,29 @@
 """Turns the values of a type into bytes and back. pydantic does that for its own types, and msgspec for all others. No I/O.
 
 A value is decoded again before it is sent. So one that its handler would refuse or get changed fails in the sender,
-which can still do something about it.
+which can still do something about it. A part that only loses its type in JSON is reported.
 """
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 from codecs import BOM_UTF8
+from collections.abc import Callable
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Protocol
 
 import msgspec
 
-from chronik._topics.differences import find_difference
+from chronik._topics.differences import LostType, compare
+from chronik._topics.plain_values import is_lazy_text, plain_value
 
 VALUE_ERRORS = (ValueError, TypeError, ArithmeticError, RecursionError, msgspec.MsgspecError)
 _LONG_NUMBER = re.compile(rb"(?:^|[:,\[])\s*-?((?=[0-9.]{16})[0-9]++(?=[.eE])(?:\.[0-9]+)?(?:[eE][-+]?[0-9]{1,6})?)")
 """A number that is no integer, and may have more digits than a float."""
+Report = Callable[[LostType], None]
 
 
 class Codec(Protocol):
@@ -50,6 +54,8 @@ class Verbatim:
     def encode(self, value: Any) -> bytes:
         if self._kind is str and isinstance(value, str):
             return value.encode()
+        if self._kind is str and is_lazy_text(value):
+            return str(value).encode()
         if self._kind is bytes and isinstance(value, bytes | bytearray | memoryview):
             return bytes(value)
         raise TypeError(f"it is of type {type(value).__name__}")
@@ -63,14 +69,15 @@ class Verbatim:
 class WithMsgspec:
     """The codec for dataclasses, typed dicts, structs and plain types."""
 
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, report: Report) -> None:
         self._kind = kind
-        self._encoder = msgspec.json.Encoder()
+        self._report = report
+        self._encoder = msgspec.json.Encoder(enc_hook=plain_value)
         self._decoder = msgspec.json.Decoder(kind)
 
     def encode(self, value: Any) -> bytes | None:
         data = self._encoder.encode(value)
-        _check_unchanged(value, self._decoder.decode(data))
+        compare(value, self._decoder.decode(data), self._report)
         return None if value is None else data
 
     def decode(self, data: bytes | None) -> Any:
@@ -86,15 +93,18 @@ class WithMsgspec:
 class WithPydantic:
     """The codec for pydantic's models, and for the types that msgspec refuses."""
 
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, report: Report) -> None:
         from pydantic import TypeAdapter
 
+        self._report = report
         self._adapter: TypeAdapter[Any] = TypeAdapter(kind)
         self._has_decimals = "'decimal'" in repr(self._adapter.core_schema)
+        has_fallback = "fallback" in inspect.signature(self._adapter.dump_json).parameters  # since pydantic 2.11
+        self._options: dict[str, Any] = {"fallback": plain_value} if has_fallback else {}
 
     def encode(self, value: Any) -> bytes | None:
-        data = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
-        _check_unchanged(value, self.decode(data))
+        data = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False, **self._options)
+        compare(value, self.decode(data), self._report)
         return None if value is None else data
 
     def decode(self, data: bytes | None) -> Any:
@@ -142,13 +152,13 @@ def _loses_digits(number: str) -> bool:
     return shortest != number and Decimal(shortest).as_tuple() != Decimal(number).as_tuple()
 
 
-def json_codec(kind: Any) -> JsonCodec:
+def json_codec(kind: Any, report: Report) -> JsonCodec:
     """Raises TypeError for a type that neither library supports."""
     is_pydantic = hasattr(kind, "__pydantic_validator__")
     try:
         if not is_pydantic and _suits_msgspec(kind):
-            return WithMsgspec(kind)
-        return WithPydantic(kind)
+            return WithMsgspec(kind, report)
+        return WithPydantic(kind, report)
     except ImportError:
         raise TypeError(f"msgspec cannot store {name_of(kind)} as JSON. Install pydantic, which takes more types, or use msgspec structs") from None
     except (TypeError, NameError, RuntimeError) as error:
@@ -167,12 +177,6 @@ def _suits_msgspec(kind: Any) -> bool:
 
 def name_of(kind: Any) -> str:
     return kind.__name__ if isinstance(kind, type) else str(kind)
-
-
-def _check_unchanged(sent: Any, read: Any) -> None:
-    difference = find_difference(sent, read)
-    if difference is not None:
-        raise ValueError(difference)
 
 
 def _document(data: bytes | None) -> bytes:

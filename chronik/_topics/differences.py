@@ -1,36 +1,68 @@
 """Finds where a value differs from what was read back of it. No I/O.
 
-JSON may change the type of a plain value, as that of a tuple or a date in a `dict`.
-It must not change a class of the user's, or a value within its type.
+JSON may take the type of a value that its field does not declare, as that of a tuple or a date in a `dict`. That is reported.
+It must not turn a class of the user's into another, or change a value within its type. That is an error.
+Both name the place, and not the values, which may be secret.
 """
 
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
+_JSON_TYPES = (str, int, float, list, dict, type(None))
 
-def find_difference(sent: Any, read: Any, path: str = "$") -> str | None:
-    """Names the place, and not the values, which may be secret."""
+
+class LostType(NamedTuple):
+    """A part of a value arrives as one of JSON's own types, or not at all."""
+
+    path: str
+    """The place, as in `$.context['due']`."""
+    field: str
+    """The place without keys and indexes, which differ from value to value."""
+    change: str
+    """What happens to it, as the rest of a sentence."""
+
+
+def compare(sent: Any, read: Any, report: Callable[[LostType], None], path: str = "$", field: str = "$") -> None:
+    """Report each part that loses its type. Raises ValueError for one that would be read as another class or value."""
     if sent == read:
-        return None
+        return
     is_same_type = type(sent) is type(read)
     names = _field_names(sent)
-    if names is not None and not is_same_type:
-        return None if isinstance(read, dict) else f"{path} is a {type(sent).__name__}, but would be read as a {type(read).__name__}"
-    if names is not None:
-        parts = [(getattr(sent, name), getattr(read, name), f"{path}.{name}") for name in names]
+    if names is not None and is_same_type:
+        for name in names:
+            compare(getattr(sent, name), getattr(read, name), report, f"{path}.{name}", f"{field}.{name}")
+    elif names is not None and not isinstance(read, dict):
+        raise ValueError(f"{path} is a {type(sent).__name__}, but would be read as a {type(read).__name__}")
     elif isinstance(sent, dict) and isinstance(read, dict):
-        parts = [(sent[key], read[key], f"{path}[{key!r}]") for key in sent if key in read]
+        _compare_items(sent, read, report, path, field)
     elif isinstance(sent, list | tuple) and isinstance(read, list | tuple):
-        parts = [(one, other, f"{path}[{place}]") for place, (one, other) in enumerate(zip(sent, read, strict=False))]
-    else:
+        for place, (one, other) in enumerate(zip(sent, read, strict=False)):
+            compare(one, other, report, f"{path}[{place}]", field)
+        if isinstance(sent, tuple) and isinstance(read, list):
+            report(LostType(path, field, "is sent as tuple, but arrives as list"))
+    elif is_same_type:
         is_comparable = sent == sent and not isinstance(sent, datetime)  # not NaN, and no time of the hour that a zone repeats
-        return f"{path} would be read as another value; check its alias, validator or secret type" if is_same_type and is_comparable else None
-    return next(filter(None, (find_difference(*part) for part in parts)), None)
+        if is_comparable:
+            raise ValueError(f"{path} would be read as another value; check its alias, validator or secret type")
+    elif type(read) in _JSON_TYPES:
+        arrival = "None" if read is None else type(read).__name__
+        report(LostType(path, field, f"is sent as {type(sent).__name__}, but arrives as {arrival}"))
+
+
+def _compare_items(sent: dict[Any, Any], read: dict[Any, Any], report: Callable[[LostType], None], path: str, field: str) -> None:
+    for key, value in sent.items():
+        if key in read:
+            compare(value, read[key], report, f"{path}[{key!r}]", field)
+        elif not isinstance(key, str):
+            report(LostType(path, field, f"has a key of type {type(key).__name__}, which arrives as str"))
+        elif len(read) < len(sent):  # a TypedDict; otherwise the key has become the type that is declared for it
+            report(LostType(f"{path}[{key!r}]", field, "is not declared, and does not arrive"))
 
 
 def _field_names(value: Any) -> list[str] | None:

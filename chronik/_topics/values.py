@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import sys
 from functools import cached_property
 from typing import Any
@@ -13,9 +14,12 @@ from chronik._formats.text_types import TYPES_HEADER
 from chronik._kafka.records.reader import Record
 from chronik._topics.codecs import VALUE_ERRORS, Codec, JsonCodec, Verbatim, json_codec, name_of
 from chronik._topics.declared import Declared
+from chronik._topics.differences import LostType
 from chronik._topics.errors import InvalidValueError, TopicError
 from chronik._topics.meanings import types_header
 from chronik._topics.schemas import Schemas
+
+log = logging.getLogger("chronik")
 
 _UNKNOWN_TO_MSGSPEC = ("Invalid value ", "Invalid enum value ")
 _UNKNOWN_TO_PYDANTIC = frozenset({"literal_error", "union_tag_invalid", "enum"})
@@ -41,6 +45,8 @@ class Values:
         self._is_verbatim = kind is bytes or kind is str
         self._has_schema = has_schema
         self._prefixes: WeakKeyDictionary[Schemas, bytes] = WeakKeyDictionary()
+        self._warned: set[tuple[str, str]] = set()
+        """It has each field and change that a warning has named."""
         if has_schema and self._is_verbatim:
             raise TypeError(f"topic {topic} has schema=True, but {name_of(kind)} has no schema; use a dataclass or a pydantic model")
 
@@ -51,7 +57,12 @@ class Values:
 
     @cached_property
     def _json(self) -> JsonCodec:
-        return json_codec(self._kind)
+        return json_codec(self._kind, self._warn_once)
+
+    def _warn_once(self, lost: LostType) -> None:
+        if (lost.field, lost.change) not in self._warned:
+            self._warned.add((lost.field, lost.change))
+            log.warning("In a value for topic %s, %s %s. Declare its type, or convert it before you send it", self._topic, lost.path, lost.change)
 
     @cached_property
     def _declared(self) -> Declared:

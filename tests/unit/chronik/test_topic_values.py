@@ -2,14 +2,18 @@
 
 import re
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Literal, TypedDict
+from typing import Any, Literal, TypedDict
 from uuid import UUID
 
 import msgspec
 import pydantic
 import pytest
+import typing_extensions
+from django.db.models import IntegerChoices, TextChoices
+from django.utils.functional import lazy, lazystr
+from django.utils.safestring import mark_safe
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -137,6 +141,105 @@ def test_a_value_that_would_change_is_not_sent(kind, value, message):
 
 def test_plain_values_may_change_their_type():
     assert read(dict, stored(dict, {"a": (date(2027, 1, 1), Created(1))})) == {"a": ["2027-01-01", {"number": 1}]}
+
+
+class Size(TextChoices):
+    SMALL = "s", lazystr("small")
+
+
+class Floor(IntegerChoices):
+    FIRST = 1
+
+
+def subclass(base):
+    return type("Own", (base,), {"__str__": lambda self: "not its value"})
+
+
+@pytest.mark.parametrize("library", ["msgspec", "pydantic"])
+@pytest.mark.parametrize(
+    ("value", "plain"),
+    [
+        (mark_safe("<p>é</p>"), "<p>é</p>"),
+        (lazystr("later"), "later"),
+        (lazy(mark_safe, str)("<p>"), "<p>"),
+        (Size.SMALL, "s"),
+        (Size.SMALL.label, "small"),
+        (Floor.FIRST, 1),
+        (subclass(str)("text"), "text"),
+        (subclass(int)(7), 7),
+        (subclass(float)(0.5), 0.5),
+        (subclass(bytes)(b"raw"), b"raw"),
+        (type("Own", (Decimal,), {})("2.40"), Decimal("2.40")),
+        (subclass(datetime)(2030, 1, 2, 3, tzinfo=UTC), datetime(2030, 1, 2, 3, tzinfo=UTC)),
+        (subclass(date)(2030, 1, 2), date(2030, 1, 2)),
+        (subclass(time)(3, 4), time(3, 4)),
+        (subclass(timedelta)(3), timedelta(3)),
+    ],
+    ids=range(15),
+)
+def test_a_subclass_or_lazy_text_arrives_as_the_plain_value(library, value, plain, caplog):
+    if library == "pydantic" and tuple(map(int, pydantic.VERSION.split(".")[:2])) < (2, 11):
+        pytest.skip("lazy texts need pydantic 2.11")
+    other = {"paid": Paid | None} if library == "pydantic" else {}
+    kind = typing_extensions.TypedDict("Kind", {"field": type(plain), **other}, total=False)
+    found = read(kind, stored(kind, {"field": value}))["field"]
+    assert (found, type(found)) == (plain, type(plain))
+    assert not caplog.messages
+
+
+def test_texts_of_django_are_keys_and_whole_values():
+    assert read(dict, stored(dict, {mark_safe("a"): [lazystr("b")]})) == {"a": ["b"]}
+    assert [stored(str, one) for one in (mark_safe("a"), lazystr("b"), Size.SMALL)] == [b"a", b"b", b"s"]
+
+
+def test_a_time_with_nanoseconds_is_not_rounded():
+    pandas = pytest.importorskip("pandas")
+    assert read(list[datetime], stored(list[datetime], [pandas.Timestamp("2030-01-02")])) == [datetime(2030, 1, 2)]
+    with pytest.raises(InvalidValueError, match="nanoseconds"):
+        stored(list[datetime], [pandas.Timestamp("2030-01-02 00:00:00.000000001")])
+
+
+@dataclass
+class Mail:
+    context: dict[str, Any]
+
+
+class MailModel(pydantic.BaseModel):
+    context: dict[str, Any]
+
+
+@pytest.mark.parametrize("kind", [Mail, MailModel])
+@pytest.mark.parametrize(
+    ("content", "change"),
+    [
+        (b"secret", "is sent as bytes, but arrives as str"),
+        (datetime(2030, 1, 2), "is sent as datetime, but arrives as str"),
+        (Decimal("2.40"), "is sent as Decimal, but arrives as str"),
+        (float("nan"), "is sent as float, but arrives as None"),
+        ((1, 2), "is sent as tuple, but arrives as list"),
+        ({1}, "is sent as set, but arrives as list"),
+        (Created(1), "is sent as Created, but arrives as dict"),
+        ({1: "one"}, "has a key of type int, which arrives as str"),
+    ],
+)
+def test_a_field_that_loses_its_type_gets_one_warning(kind, content, change, caplog):
+    values = Values("t", kind, False)
+    for name in ("first", "second"):
+        values.encode(kind(context={"plain": [1, "a", None], name: content}), NO_REGISTRY)
+    (message,) = caplog.messages
+    assert f"topic t, $.context['first'] {change}." in message
+    assert "secret" not in message
+
+
+def test_a_key_that_a_typed_dict_lacks_gets_a_warning(caplog):
+    stored(TypedDict("Short", {"kept": int}), {"kept": 1, "lost": 2})
+    assert "$['lost'] is not declared" in caplog.text
+
+
+def test_a_value_that_gains_its_declared_type_gets_no_warning(caplog):
+    stored(Created, {"number": 1})
+    stored(dict[int, Decimal], {"1": "2.40"})
+    assert not caplog.messages
 
 
 @pytest.mark.parametrize(
