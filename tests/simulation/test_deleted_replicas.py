@@ -1,6 +1,8 @@
 """The replicas of a deleted topic leave the memory of whole nodes."""
 
 import gc
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
@@ -30,23 +32,32 @@ class Deleting(Mistakes):
             self.cluster.administrator.delete(name, topic_id, lambda: None)
         self.scheduler.run_until(self.scheduler.now_us + 20 * SECOND_US)
 
+    def count_replicas(self):
+        replicas = [one for one in gc.get_objects() if type(one) in (Partition, RaftGroup, GroupLog)]
+        return sum(getattr(one, "group_id", b"")[:16] in self.ids.values() for one in replicas)
+
+
+def replicas_left_after_deletion():
+    """Returns how many objects of the topics' replicas are on the heap before the deletion, and after it."""
+    operator = Deleting(1)
+    operator.fill()
+    gc.collect()
+    before = operator.count_replicas()
+    gc.freeze()
+    operator.delete_all()
+    gc.collect()
+    gc.disable()
+    gc.unfreeze()
+    return before, operator.count_replicas()
+
 
 @pytest.mark.slow
 def test_deleted_replicas_are_freed_although_they_were_frozen():
-    """A node freezes its objects after the start, so no collection frees a cycle among them."""
-    operator = Deleting(1)
-    try:
-        operator.fill()
-        gc.collect()
-        gc.freeze()
-        operator.delete_all()
-        gc.collect()
-        gc.disable()
-        gc.unfreeze()
-        replicas = [one for one in gc.get_objects() if type(one) in (Partition, RaftGroup, GroupLog)]
-    finally:
-        gc.unfreeze()
-        gc.enable()
-        for process in operator.cluster.nodes.values():
-            process.clock.alive = False
-    assert [one for one in replicas if getattr(one, "group_id", b"")[:16] in operator.ids.values()] == []
+    """A node freezes its objects after the start, so no collection frees a cycle among them.
+
+    It needs a heap of its own: other simulations with this seed leave replicas of topics with the same ids.
+    """
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        before, after = process.submit(replicas_left_after_deletion).result()
+    assert before > 0
+    assert after == 0
