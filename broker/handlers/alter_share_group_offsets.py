@@ -1,6 +1,7 @@
 """AlterShareGroupOffsets (key 91), version 0: let an empty share group begin again at given offsets. Creates the group if it is missing.
 
-With a tagged field of Chronik, it cancels single jobs, makes them due or closes dead letters instead, also while members work.
+Unfinished jobs before these offsets count as cancelled, unless a tagged field of Chronik keeps them.
+With another, it cancels single jobs, makes them due or closes dead letters instead, also while members work.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ async def handle(services: Services, request: Request, body: AlterShareGroupOffs
                 partition_id = topic.partitions[one.partition_index].group_id
                 topics[topic.name], offsets[partition_id] = topic, one.start_offset
                 pending.append((partition_id, result))
-    found = await services.broker.shares.administration.set_offsets(body.group_id, topics.values(), offsets)
+    found = await services.broker.shares.administration.set_offsets(body.group_id, topics.values(), offsets, body.keeps_unfinished)
     for partition_id, result in pending:
         result.error_code, result.error_message = found[partition_id].error, found[partition_id].message or None
     return response

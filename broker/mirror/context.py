@@ -12,6 +12,7 @@ from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.operations.controller import Controller
 from broker.partition.partition import Partition
+from broker.partition.shares import PackedProgress
 from broker.replicas.ends import PartitionEnds
 from raft.api import Clock
 from wal.entry import GroupId
@@ -23,6 +24,9 @@ class SharePosition(Protocol):
 
     @property
     def start_offset(self) -> int: ...
+
+    @property
+    def lag(self) -> int: ...
 
 
 class MirrorContext(NamedTuple):
@@ -45,4 +49,6 @@ class MirrorContext(NamedTuple):
     has_room: Callable[[], bool]
     new_id: Callable[[], bytes]
     read_shares: Callable[[str, Collection[GroupId]], Awaitable[Mapping[GroupId, SharePosition]]]
-    set_shares: Callable[[str, Collection[TopicImage], dict[GroupId, int]], Awaitable[Mapping[GroupId, SharePosition]]]
+    set_shares: Callable[[str, Collection[TopicImage], Mapping[GroupId, PackedProgress]], Awaitable[None]]
+    store_position: Callable[[str, GroupId, PackedProgress], Awaitable[None]]
+    """It needs no coordinator, so it is for a dead-letter index."""

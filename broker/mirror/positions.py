@@ -8,12 +8,12 @@ import msgspec
 
 from broker.coordinator.groups.offsets import COPIED_EPOCH
 from broker.coordinator.groups.share.group import ShareGroup
-from broker.metadata.image import TopicImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.mirror.connection import check_code
 from broker.mirror.context import MirrorContext, SharePosition
 from broker.mirror.source import SHARE, Place, Source
+from broker.settings.share_groups import enables_letters
 from chronik._kafka.errors import ErrorCode, KafkaError
-from wal.entry import GroupId
 
 IDLE = ("Empty", "Dead", "")
 """States of a group without members. Old sources list no state."""
@@ -33,6 +33,8 @@ class GroupOffsets(msgspec.Struct, frozen=True):
     share: bool
     active: bool
     offsets: dict[Place, Offset]
+    lags: dict[Place, int] = {}
+    """A share group has so many unfinished records, where that is known."""
 
 
 class OwnGroups(msgspec.Struct, frozen=True):
@@ -60,7 +62,8 @@ async def source_groups(source: Source, topics: Set[str]) -> dict[str, GroupOffs
         for one in committed.values():
             check_code(one.error_code, f"an offset of group {group.group_id}")
         if offsets := {place: Offset(one.offset, one.metadata) for place, one in committed.items() if one.offset >= 0}:
-            groups[group.group_id] = GroupOffsets(group.protocol_type == SHARE, group.group_state not in IDLE, offsets)
+            lags = {place: one.lag for place, one in committed.items() if one.lag >= 0}
+            groups[group.group_id] = GroupOffsets(group.protocol_type == SHARE, group.group_state not in IDLE, offsets, lags)
     return groups
 
 
@@ -70,27 +73,31 @@ async def own_groups(context: MirrorContext, topics: Set[str]) -> OwnGroups:
     for machine in machines:
         for listed in list(machine.list_groups()):
             name, offsets = listed.group_id, {}
+            lags = {}
             managed, entry = machine.managed.groups.get(name), machine.state.entries.get(name)
             if isinstance(managed, ShareGroup):
-                starts = await share_offsets(context, name, [topic for topic in managed.existing_topics() if topic.name in topics])
-                offsets = {place: Offset(start) for place, start in starts.items()}
+                queues = await share_positions(context, name, [topic for topic in managed.existing_topics() if topic.name in topics])
+                offsets = {place: Offset(one.start_offset) for place, one in queues.items()}
+                lags = {place: one.lag for place, one in queues.items()}
             elif entry is not None:
                 stored = (((topic, number), one) for topic, found in entry.offsets.items() if topic in topics for number, one in found.items())
                 offsets = {place: Offset(one.offset, one.metadata, one.leader_epoch == COPIED_EPOCH) for place, one in stored}
             if offsets:
-                groups[name] = GroupOffsets(isinstance(managed, ShareGroup), listed.state not in IDLE, offsets)
+                groups[name] = GroupOffsets(isinstance(managed, ShareGroup), listed.state not in IDLE, offsets, lags)
     return OwnGroups(len(machines), groups)
 
 
-async def share_offsets(context: MirrorContext, group: str, topics: Iterable[TopicImage]) -> dict[Place, int]:
-    """The first unfinished offset in each partition that the group has begun to read. Raises KafkaError."""
+async def share_positions(context: MirrorContext, group: str, topics: Iterable[TopicImage]) -> dict[Place, SharePosition]:
+    """Return the reports of the partitions that the group has begun to read. Raises KafkaError."""
     places = {one.group_id: (topic.name, one.partition) for topic in topics for one in topic.partitions}
     found = await context.read_shares(group, list(places))
-    check_shares(group, found)
-    return {places[key]: one.start_offset for key, one in found.items() if one.start_offset >= 0}
-
-
-def check_shares(group: str, found: Mapping[GroupId, SharePosition]) -> None:
     for one in found.values():
         if one.error:
             raise KafkaError(ErrorCode(one.error), f"a partition here answers {ErrorCode(one.error).name} for share group {group}")
+    return {places[key]: one for key, one in found.items() if one.start_offset >= 0}
+
+
+def letter_places(image: MetadataImage, names: Iterable[str]) -> list[Place]:
+    """Return the partitions of those of these topics that take dead letters."""
+    topics = (image.topics[name] for name in sorted(names) if name in image.topics)
+    return [(topic.name, one.partition) for topic in topics if enables_letters(topic.configs) for one in topic.partitions]

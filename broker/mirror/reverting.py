@@ -19,9 +19,10 @@ from broker.mirror.closing import Door
 from broker.mirror.connection import SourceError
 from broker.mirror.copy import is_another_topic
 from broker.mirror.following import BROKERS_TOPICS
-from broker.mirror.positions import GroupOffsets, Offset, offset_of, source_groups, still_committing
+from broker.mirror.positions import GroupOffsets, Offset, letter_places, offset_of, source_groups, still_committing
 from broker.mirror.preview import SCHEMAS_TOPIC
 from broker.mirror.promotion import refuse_if
+from broker.mirror.repeats import Repeats, finished_after_offset
 from broker.mirror.returning import Returned, ReturnRequest, deleted_text
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, leaders_of
@@ -62,6 +63,9 @@ class Reverted(msgspec.Struct):
     waiting: list[str] = []
     warnings: list[str] = []
     left_behind: list[str] = []
+    repeated_jobs: int = 0
+    """At most so many jobs that are finished here will run again in the source."""
+    reopened_letters: int = 0
 
 
 class Revert:
@@ -100,6 +104,7 @@ class Revert:
         self._check_losses(doors)
         try:
             ours, theirs = await self._idle_groups()
+            self._count_repeats(ours, doors)
             await (self._continue(doors, source_ends, ours, theirs) if closed else self._begin(source_ends, ours))
         except KafkaError as error:
             if error.code != ErrorCode.COORDINATOR_NOT_AVAILABLE:
@@ -107,6 +112,19 @@ class Revert:
             outcome.waiting.append(error.message)
         outcome.lag = sum(max(0, door.end_offset - self._cursors[place].own) for place, door in doors.items())
         outcome.records = sum(cursor.sent for cursor in self._cursors.values())
+
+    def _count_repeats(self, groups: Groups, doors: Mapping[Place, Door]) -> None:
+        outcome = self._outcome
+        repeats = Repeats()
+        ends = {place: door.end_offset for place, door in doors.items()}
+        for name in outcome.groups:
+            if groups[name].share:
+                repeats.add_jobs(name, finished_after_offset(groups[name], ends), "a revert gives back only the first unfinished offset")
+        letters = [place for place in letter_places(self._context.image(), self._topics) if place in doors]
+        repeats.add_letters({place: ends[place] - doors[place].start_offset for place in letters}, "the source does not learn which were closed here")
+        outcome.warnings += repeats.warnings
+        outcome.repeated_jobs = repeats.jobs
+        outcome.reopened_letters = repeats.letters
 
     async def _cancel(self) -> None:
         """The revert stays unfinished in `__meta` until all logs are open, so a cancel that is interrupted can be repeated."""

@@ -17,6 +17,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import describe_acls, describe_configs, describe_log_dirs, fetch, list_groups, list_offsets, offset_fetch
 from chronik._kafka.protocol._generated import describe_share_group_offsets as shares
 from chronik._kafka.protocol._generated import offset_for_leader_epoch as epochs
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from chronik._kafka.security.client_access import client_context
@@ -56,6 +57,8 @@ class Committed(NamedTuple):
     offset: int
     metadata: str = ""
     error_code: int = 0
+    lag: int = -1
+    """A share group has so many unfinished records. It is -1 if the source does not tell."""
 
 
 def leaders_of(topics: Iterable[MetadataResponseTopic]) -> dict[Place, Leader]:
@@ -240,13 +243,18 @@ class Source:
             response = await connection.ask(shares.DescribeShareGroupOffsetsRequest(groups=asked), shares.DescribeShareGroupOffsetsResponse, 0, 1)
             check_code(response.groups[0].error_code, what)
             starts = ((topic.topic_name, one) for topic in response.groups[0].topics for one in topic.partitions)
-            return {(name, one.partition_index): Committed(one.start_offset, "", one.error_code) for name, one in starts}
+            return {(name, one.partition_index): Committed(one.start_offset, "", one.error_code, one.lag) for name, one in starts}
         request = offset_fetch.OffsetFetchRequest(group_id=group.group_id, topics=None, require_stable=stable)
         found = await connection.ask(request, offset_fetch.OffsetFetchResponse, 2, 7)
         if found.error_code != ErrorCode.GROUP_ID_NOT_FOUND:
             check_code(found.error_code, what)
         offsets = ((topic.name, one) for topic in found.topics for one in topic.partitions)
         return {(name, one.partition_index): Committed(one.committed_offset, one.metadata or "", one.error_code) for name, one in offsets}
+
+    async def coordinator(self, group: str) -> int:
+        found = await self.any_broker().ask(FindCoordinatorRequest(key=group), FindCoordinatorResponse, 0, 3)
+        check_code(found.error_code, f"the coordinator of group {group}")
+        return found.node_id
 
     async def acls(self) -> tuple[Acl, ...]:
         request = describe_acls.DescribeAclsRequest(

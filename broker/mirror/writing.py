@@ -9,7 +9,6 @@ from broker.mirror.positions import Offset
 from broker.mirror.source import Place, Source, grouped_by_topic
 from chronik._kafka.protocol._generated import alter_share_group_offsets as shares
 from chronik._kafka.protocol._generated import offset_commit as commits
-from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 
@@ -39,9 +38,8 @@ def has_share_groups(source: Source) -> bool:
 
 async def set_offsets(source: Source, group: str, share: bool, offsets: Mapping[Place, Offset]) -> None:
     """The group must have no members in the source."""
-    found = await source.any_broker().ask(FindCoordinatorRequest(key=group), FindCoordinatorResponse, 0, 3)
-    check_code(found.error_code, f"the coordinator of group {group}")
-    coordinator, ordered = source.broker(found.node_id), sorted(offsets.items())
+    coordinator = source.broker(await source.coordinator(group))
+    ordered = sorted(offsets.items())
     if share:
         starts = grouped_by_topic(
             (name, shares.AlterShareGroupOffsetsRequestPartition(partition_index=number, start_offset=one.offset)) for (name, number), one in ordered

@@ -212,6 +212,15 @@ class RunTable:
     def copy(self) -> RunTable:
         return RunTable(_Page([column[:] for column in page.columns], page.failures[:], page.packed) for page in self._pages)
 
+    def below(self, offset: int) -> RunTable:
+        """Return a copy that has only the records before `offset`."""
+        table = RunTable(page.part(slice(None)) for page in self._pages[: bisect_left(self._starts, offset)])
+        for run in table.between(offset, NEVER):
+            table.pop(run.first)
+            if run.first < offset:
+                table.put(run.part(run.first, offset))
+        return table
+
     def __len__(self) -> int:
         return self._count
 

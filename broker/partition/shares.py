@@ -79,16 +79,37 @@ class ShareCommand(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Progress(msgspec.Struct):
-    """Of one group. Records below `end_offset` are finished unless they are in `runs`."""
+    """The position of one queue, or of a dead-letter index. Whatever copies, restores, shifts or resets a position takes this type.
+
+    `broker.partition.positions` derives one position from another, and compares two.
+    """
 
     end_offset: int
+    """The records from here on are unread, and so unfinished. Those below it are finished unless they are in `runs`."""
     runs: RunTable = msgspec.field(default_factory=RunTable)
+    """These jobs are unfinished, with their attempts and due times. In a dead-letter index they are the open letters."""
     totals: Totals = msgspec.field(default_factory=Totals)
     history: list[LetterEvent] = []
 
     @property
     def start_offset(self) -> int:
         return min(self.end_offset, self.runs.first_offset)
+
+    def pack(self) -> PackedProgress:
+        return PackedProgress(self.end_offset, self.runs.pack(), self.totals, self.history)
+
+
+class PackedProgress(msgspec.Struct, frozen=True, array_like=True):
+    """A `Progress` as it travels between nodes and clusters. It does not change with its queue, so another thread may unpack it."""
+
+    end_offset: int
+    pages: list[bytes]
+    totals: Totals | None = None
+    history: list[LetterEvent] = []
+
+    def unpack(self) -> Progress:
+        """Raises DamageError."""
+        return Progress(self.end_offset, RunTable.unpack(self.pages), self.totals or Totals(), self.history)
 
 
 class _StoredGroup(msgspec.Struct, array_like=True):

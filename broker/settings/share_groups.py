@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
@@ -17,6 +18,8 @@ TAKES_LETTERS = "errors.deadletterqueue.group.enable"
 """A setting of topics."""
 INDEX_PREFIX = "__letters."
 """No share group may have it; see `broker.shares.base.topics`."""
+LETTERS = INDEX_PREFIX
+"""A dead-letter index has this name while its position is copied, because its own name has the id of its topic."""
 _T = SettingType
 _DURATION = r"(?i:P(?=.)(?:([0-9]{1,9})D)?(?:T(?=.)(?:([0-9]{1,9})H)?(?:([0-9]{1,9})M)?(?:([0-9]{1,12}(?:\.[0-9]{0,9})?)S)?)?)"
 _BY_DURATION = f"by_duration:{_DURATION}"
@@ -87,3 +90,8 @@ SHARE.broker_only("errors.deadletterqueue.auto.create.topics.enable", _T.BOOLEAN
 SHARE.broker_only("group.share.max.size", _T.INT, "200", "Maximum number of members of a share group.", Range(1, 1000), acts=True)
 SHARE.broker_only("group.share.max.share.sessions", _T.INT, "2000", "Maximum number of share sessions on a broker.", Range(1), acts=True)
 SHARE.broker_only("group.share.assignors", _T.LIST, "simple", "Assignor of share groups.")
+
+
+def enables_letters(configs: Mapping[str, str]) -> bool:
+    """Return whether a topic with these settings is a dead-letter topic."""
+    return configs.get(TAKES_LETTERS, "").strip().lower() == "true"

@@ -38,7 +38,7 @@ class ShareService:
         self.holds = RetentionHolds(context, cluster, self.letters.awaits_index)
         self.sessions = Sessions(context, self.table)
         self.starter = QueueStarter(context, cluster)
-        self.positions = Positions(self.table, find, cluster.peers)
+        self.positions = Positions(self.table, find, cluster.peers, context.image)
         self.jobs = JobRequests(context, cluster, self.table)
         self.administration = ShareAdministration(cluster, self.positions, context.image)
 

@@ -92,6 +92,8 @@ class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):
     """It asks which record holds each of these short keys."""
     letters: bool = False
     """It asks for the group's open letters in a dead-letter topic."""
+    position: bool = False
+    """It asks only for `JobAnswer.position`."""
 
 
 class JobSpan(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -130,6 +132,10 @@ class JobAnswer(msgspec.Struct, frozen=True):
     """Only the answer about one letter has it."""
     lacks_letters: bool = False
     """The leader's dead-letter index has no room for the newest letters."""
+    finished: int | None = None
+    """An answer with counts covers so many finished records. It is None until the upgrade to 0.7.0 is finalized."""
+    position: bytes | None = None
+    """It is the whole position of the queue or index, for a mirror, or empty if there is none. Nodes of 0.6.0 leave it None."""
 
 
 class ActionResult(msgspec.Struct, frozen=True):

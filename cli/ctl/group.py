@@ -14,8 +14,7 @@ from cli.ctl.output import counted, table
 from cli.ctl.times import duration
 
 if TYPE_CHECKING:
-    from chronik._kafka.client.connection.client import Client
-    from chronik._kafka.client.partitions import TopicPartition
+    pass
 
 app = typer.Typer(help="Manage consumer groups and offsets.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -45,7 +44,7 @@ QUEUE_STATUS = {
     "stopped": "has work, but no members for it",
 }
 TASKS = {"client": "CLIENT", "endpoint": "ENDPOINT", "active": "ACTIVE TASKS", "standby": "STANDBY TASKS"}
-RESET = {"topic": "TOPIC", "partition": "PARTITION", "offset": "OFFSET", "new_offset": "NEW OFFSET", "change": "CHANGE"}
+KEEP_HELP = "For the jobs of a queue before the new offsets. Default: a replay keeps them, and a skip cancels them."
 
 
 @command(app, "list", (WATCH, *KAFKA))
@@ -154,9 +153,11 @@ def reset(
     to_time: Annotated[str | None, typer.Option("--to-time", help="To the first record from a time on: 2026-12-17T09:30, or 30m (ago).")] = None,
     to_offset: Annotated[int | None, typer.Option("--to-offset", help="To an offset.", min=0)] = None,
     shift_by: Annotated[int | None, typer.Option("--by", help="By a number of records; a negative one repeats records: --by=-10.")] = None,
+    keep_unfinished: Annotated[bool | None, typer.Option("--keep-unfinished/--drop-unfinished", help=KEEP_HELP, show_default=False)] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the new offsets, and change nothing.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before unfinished jobs are dropped.")] = False,
 ) -> Answer:
-    """Change the committed offsets of a group.
+    """Change the committed offsets of a group, or replay or skip the jobs of a queue.
 
     Its consumers must be stopped.
     """
@@ -164,59 +165,9 @@ def reset(
     given = [(way, value) for way, value in ways.items() if value is not None]
     if len(given) != 1:
         raise usage("choose one of --to-earliest, --to-latest, --to-time, --to-offset and --by")
-    from chronik._kafka.client.administration import groups
+    from cli.ctl.group_reset import ResetRequest, reset_group
 
-    with session.kafka() as client:
-        current, state = _current(client, name, topic)
-        if state not in ("Empty", "Dead") and not dry_run:
-            raise CommandError(Exit.FAILED, f"group {name} is in use ({state}), and would commit its own offsets; stop its consumers first")
-        new = _new_offsets(client, current, *given[0])
-        if not dry_run:
-            groups.commit(client, name, new)
-    rows = [
-        {"topic": place[0], "partition": place[1], "offset": current[place], "new_offset": offset, "change": offset - (current[place] or 0)}
-        for place, offset in sorted(new.items())
-    ]
-    done = "dry run: nothing was changed" if dry_run else f"changed {counted(len(rows), 'offset')} of group {name}"
-    return Answer({"group": name, "dry_run": dry_run, "partitions": rows}, [*table(rows, RESET), "", done])
-
-
-def _current(client: Client, name: str, topics: list[str] | None) -> tuple[dict[TopicPartition, int | None], str]:
-    """(committed offsets of the chosen partitions, state of the group)."""
-    from chronik._kafka.client.administration import groups
-    from chronik._kafka.client.errors import RefusedError
-
-    try:
-        described = groups.describe(client, name)
-    except RefusedError as error:
-        if not topics or error.code != 69:
-            raise
-        described = {"state": "Dead", "partitions": []}  # a new group may get offsets before its first consumer
-    offsets = {(row["topic"], row["partition"]): row["offset"] for row in described["partitions"]}
-    if not topics:
-        if not offsets:
-            raise CommandError(Exit.NOT_FOUND, f"group {name} has no committed offsets; choose a topic with --topic")
-        return offsets, described["state"]
-    chosen: dict[TopicPartition, int | None] = {}
-    for text in topics:
-        topic, colon, numbers = text.partition(":")
-        if colon and not all(number.isdigit() for number in numbers.split(",")):
-            raise usage(f"--topic '{text}': write the partitions as in orders:0,2")
-        existing = [one.partition_index for one in client.topic(topic).partitions]
-        for number in map(int, numbers.split(",")) if colon else existing:
-            chosen[topic, number] = offsets.get((topic, number))
-    return chosen, described["state"]
-
-
-def _new_offsets(client: Client, current: dict[TopicPartition, int | None], way: str, value: Any) -> dict[TopicPartition, int]:
-    from chronik._kafka.client.administration import groups
-    from cli.ctl.times import local_now, parse_time
-
-    number = parse_time(value, local_now()) if way == "time" else value
-    try:
-        return groups.new_offsets(client, current, way, number)
-    except groups.NoOffsetError as error:
-        raise usage(f"{error}; use --to-earliest or --to-latest") from error
+    return reset_group(session, ResetRequest(name, topic or [], *given[0], keep_unfinished, dry_run, yes))
 
 
 @command(app, "resend")

@@ -74,12 +74,13 @@ def promote(
     quiet_for: Annotated[str, typer.Option("--quiet-for", metavar="TIME", help="How long nobody must write to the source.")] = "3s",
     ignore_groups: Annotated[bool, typer.Option("--ignore-groups", help="Promote although consumers still run in the source.")] = False,
     force: Annotated[bool, typer.Option("--force", help="The source is lost: keep what is here, and abort open transactions.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the warnings, and count the jobs that will run again.")] = False,
     yes: YesFlag = False,
 ) -> Answer:
-    """Wait until nothing is missing, take the last offsets of groups, and open the topics for writes."""
+    """Wait until nothing is missing, take the last positions of groups, and open the topics for writes."""
     from cli.ctl import mirroring
 
-    return mirroring.promote(session, {"name": name, "topics": topics or "", "ignore_groups": ignore_groups, "force": force}, quiet_for, yes)
+    return mirroring.promote(session, {"name": name, "topics": topics or "", "ignore_groups": ignore_groups, "force": force}, quiet_for, yes, dry_run)
 
 
 @command(app, "revert", ADMIN_CHANGE)

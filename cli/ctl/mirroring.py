@@ -102,9 +102,11 @@ def status(admin: Admin, name: str, partitions: bool) -> Answer:
     return Answer(found, lines, Exit.FAILED if found.get("missing") or found["state"] == "stopped" else Exit.OK)
 
 
-def promote(session: Session, request: Json, quiet_for: str, yes: bool) -> Answer:
+def promote(session: Session, request: Json, quiet_for: str, yes: bool, dry_run: bool = False) -> Answer:
     attempt = _attempts(session, "/admin/mirrors/promote", request, quiet_for)
     plan = _show_plan(attempt)
+    if dry_run:
+        return Answer({**plan, "dry_run": True}, ["dry run: nothing was changed"])
     new = set(plan["topics"]).difference(plan.get("earlier", ()))
     session.confirm(f"Stop copying {counted(len(new), 'topic')}, and allow writes here?", yes)
     found = _until("promoted", attempt, session.timeout_s)

@@ -2,11 +2,12 @@
 
 import pytest
 
-from broker.coordinator.groups.records import StoredOffset
 from broker.metadata.mirrors import NOTHING_SELECTED, Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.groups import _store_shares
-from broker.mirror.positions import share_offsets
+from broker.mirror.positions import share_positions
+from broker.mirror.queues import fitted
+from broker.partition.shares import PackedProgress
 from broker.shares.state.acknowledgements import Verdict
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.records.batch import walk_header
@@ -276,11 +277,11 @@ def test_a_share_group_that_is_reset_here_stays_reset_under_the_next_coordinator
 
         async def copy():
             context = bench.process.member.mirrors.context
-            await _store_shares(context, "g", {place: StoredOffset(source_offset, -2, "", -1, -1, topic.topic_id)}, settled)
-            found.append(await share_offsets(context, "g", [topic]))
+            await _store_shares(context, "g", await fitted({place: PackedProgress(source_offset, [])}, {place: 9}, False), settled)
+            found.append(await share_positions(context, "g", [topic]))
 
         bench.process.clock.run(lambda: bench.process.node.base.tasks.spawn(copy()))
-        return move.wait(lambda: found)[0][place]
+        return move.wait(lambda: found)[0][place].start_offset
 
     assert position_after_round(5, {}) == 5
     reset = alter.AlterShareGroupOffsetsRequestTopic(

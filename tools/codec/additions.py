@@ -149,7 +149,8 @@ def _job_changes(request: StructSchema, response: StructSchema) -> Roots:
     place = _field("topic_name", "string"), _field("topic_id", "uuid"), _field("partition_index", "int32")
     change = StructSchema("JobChange", (_field("action", "string"), *place, _field("offsets", offsets, array=True)))
     counts = _own(_field("changed_jobs", "int64", default=-1)), _own(_field("running_jobs", "int64"), 1)
-    return _after(request, "topics", _own(_field("job_changes", change, array=True))), _after(response, "responses", *counts)
+    asked = _own(_field("job_changes", change, array=True)), _own(_field("keeps_unfinished", "bool"), 1)
+    return _after(request, "topics", *asked), _after(response, "responses", *counts)
 
 
 def _notes(request: StructSchema, response: StructSchema) -> Roots:

@@ -163,9 +163,9 @@ class Member:
         self._backups = self._make_backups(base) if config.remote.url else None
         self.tiering = Tiering(self._tier_context(base, short_of_disk), self.remote.tier_store, self.remote.cache)
         peers = Peers(base.node_id, base.leaders, base.links)
-        self.positions = GroupPositions(self.coordination, self.shares.table, self.replicas.by_id, base.image, peers)
+        self.positions = GroupPositions(self.coordination, self.shares.positions, self.replicas.by_id, base.image, peers)
         coordinators = self.coordination.groups, self.transactions.service.coordinators
-        self.replaced = ReplacedTopics(*coordinators, self.replicas.by_id, base.image, peers, lambda: alive_nodes(self.driver))
+        self.replaced = ReplacedTopics(*coordinators, self.shares.positions, self.replicas.by_id, base.image, peers, lambda: alive_nodes(self.driver))
         self.restores = self._restores(base, short_of_disk)
         self.scrubbing = _scrubbing(base)
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
@@ -273,7 +273,8 @@ class Member:
             alive=lambda: alive_nodes(self.driver),
             has_room=self._has_room,
             read_shares=self.shares.positions.read,
-            set_shares=partial(self.shares.administration.set_offsets, by_mirror=True),
+            set_shares=self.shares.administration.copy_positions,
+            store_position=self.shares.positions.store,
             new_id=base.random_id,
         )
 

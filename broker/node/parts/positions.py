@@ -20,9 +20,8 @@ from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.metadata.restores import is_whole
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.partition import Partition
-from broker.partition.runs import RunTable
 from broker.shares.base.peers import PeerCall, Peers, called_back
-from broker.shares.delivery.table import QueueTable
+from broker.shares.operators.positions import Positions
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
@@ -56,21 +55,13 @@ class _GroupChange(msgspec.Struct, frozen=True):
     restoring: bool
 
 
-class _QueueChange(msgspec.Struct, frozen=True):
-    group: str
-    partition: bytes
-    end_offset: int
-    pages: list[bytes]
-    restoring: bool
-
-
 class GroupPositions:
     """Implements `broker.backup.restore.topic.task.returning.Groups`. All methods raise KafkaError. `partitions`: the replicas of this node."""
 
     def __init__(
         self,
         coordination: Coordination,
-        queues: QueueTable,
+        queues: Positions,
         partitions: Mapping[GroupId, Partition],
         image: Callable[[], MetadataImage],
         peers: Peers,
@@ -84,7 +75,6 @@ class GroupPositions:
         self._bounds = PeerCall(peers, "restore.bounds", list[bytes], list[tuple[bytes, int, int]], self._serve_bounds)
         self._kept = PeerCall(peers, "restore.kept", list[bytes], list[tuple[bytes, Kept]], self._serve_kept)
         self._change_group = PeerCall(peers, "restore.group", _GroupChange, bool, self._serve_group)
-        self._change_queue = PeerCall(peers, "restore.queue", _QueueChange, bool, self._serve_queue)
 
     async def readers(self, topic: str, removes_members: bool = False) -> list[PresentGroup]:
         coordinators = self._image().topics.get(GROUPS_TOPIC)
@@ -120,9 +110,7 @@ class GroupPositions:
         change = _GroupChange(group.name, offsets, [topics[name].topic_id for name in group.queue_topics], restoring)
         await self._change_group.ask(self._peers.leader_of(self._coordinator_partition(group.name)), change)
         for (name, number), progress in group.queues.items():  # after their coordinator, which must know all topics with state of the group
-            partition = topics[name].partitions[number].group_id
-            queue = _QueueChange(group.name, partition, progress.end_offset, progress.runs.pack(), restoring)
-            await self._change_queue.ask(self._peers.leader_of(partition), queue)
+            await self._queues.store(group.name, topics[name].partitions[number].group_id, progress.pack(), restoring)
 
     def _coordinator_partition(self, group: str) -> GroupId:
         number = self._coordination.groups.partition_of(group)
@@ -220,13 +208,6 @@ class GroupPositions:
         codes: dict[object, ErrorCode] = await _answer(partial(machine.commit, request))
         for code in filter(None, codes.values()):
             raise KafkaError(code)
-
-    async def _serve_queue(self, change: _QueueChange) -> bool:
-        queues = self._queues.led(self._partitions.get(GroupId(change.partition)), change.restoring)
-        code = await called_back(partial(queues.reset, change.group, change.end_offset, unfinished=RunTable.unpack(change.pages)))
-        if code:
-            raise KafkaError(code)
-        return True
 
 
 def _answer(start: Callable[..., None]) -> Awaitable[Any]:

@@ -21,9 +21,9 @@ from broker.metadata.records import Later
 from broker.partition.api import SLOW, ReadResult
 from broker.partition.copy_state import PROMOTED
 from broker.partition.partition import Partition
-from broker.partition.runs import RunTable
 from broker.partition.shares import Progress
 from broker.shares.base.peers import PeerCall, Peers, called_back
+from broker.shares.operators.positions import Positions
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
@@ -50,10 +50,6 @@ class _Reader(msgspec.Struct, frozen=True):
     is_done: bool = False
 
 
-_Queues = dict[str, tuple[int, list[bytes]]]
-"""The end offset and the pages of each share group in one partition."""
-
-
 class ReplacedTopics:
     """Implements `broker.backup.restore.topic.later.api.Replaced`. `partitions`: the replicas of this node. `alive()`: the nodes that respond."""
 
@@ -61,6 +57,7 @@ class ReplacedTopics:
         self,
         groups: Coordinators[GroupsMachine],
         transactions: Coordinators[TransactionMachine],
+        queues: Positions,
         partitions: Mapping[GroupId, Partition],
         image: Callable[[], MetadataImage],
         peers: Peers,
@@ -68,6 +65,7 @@ class ReplacedTopics:
     ) -> None:
         self._groups = groups
         self._transactions = transactions
+        self._queues = queues
         self._partitions = partitions
         self._image = image
         self._peers = peers
@@ -75,7 +73,6 @@ class ReplacedTopics:
         self._knows = PeerCall(peers, "later.knows", bytes, bool, self._serve_knows)
         self._read = PeerCall(peers, "later.read", tuple[bytes, int], Chunk, self._serve_read)
         self._writers = PeerCall(peers, "later.writers", bytes, list[Writer], self._serve_writers)
-        self._queues = PeerCall(peers, "later.queues", bytes, _Queues, self._serve_queues)
         self._ends = PeerCall(peers, "later.ends", tuple[list[bytes], None], list[Ends], self._serve_ends)
         self._commits = PeerCall(peers, "later.commits", tuple[list[bytes], tuple[str, int]], list[int], self._serve_commits)
         self._readers = PeerCall(peers, "later.readers", tuple[list[bytes], _Search], list[list[_Reader]], self._serve_readers)
@@ -109,12 +106,11 @@ class ReplacedTopics:
             groups.append(SavedGroup(reader.name, offsets, {topic.name: reader.queue_partitions} if reader.queue_partitions else {}))
         queues = [one for one in groups if one.queue_topics]
         for partition in self._topic(replaced_id).partitions[:count] if queues else ():
-            stored = await self._queues.ask(self._peers.leader_of(partition.group_id), partition.group_id)
+            stored = await self._queues.stored(partition.group_id)
             for group in queues:
                 was_added = partition.partition >= group.queue_topics[topic.name]
                 if group.name in stored or was_added:
-                    end_offset, pages = stored.get(group.name, (0, []))
-                    group.queues[topic.name, partition.partition] = Progress(end_offset, RunTable.unpack(pages))
+                    group.queues[topic.name, partition.partition] = stored[group.name].unpack() if group.name in stored else Progress(0)
         return PresentGroups(groups, {one.name for one in readers if one.is_done})
 
     def _topic(self, topic_id: bytes) -> TopicImage:
@@ -166,9 +162,6 @@ class ReplacedTopics:
     async def _serve_writers(self, group: bytes) -> list[Writer]:
         producers = self._led(group).producers
         return [Writer(one, producers.applied[one.producer_id].last_offset) for one in producers.describe()]
-
-    async def _serve_queues(self, group: bytes) -> _Queues:
-        return {name: (progress.end_offset, progress.runs.pack()) for name, progress in self._led(group).shares.groups.items()}
 
     async def _serve_commits(self, question: tuple[list[bytes], tuple[str, int]]) -> list[int]:
         """The number of unfinished commits in a topic that were decided before a time."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.settings.share_groups import INDEX_PREFIX, TAKES_LETTERS, TOPIC_GROUP
+from broker.settings.share_groups import INDEX_PREFIX, TOPIC_GROUP, enables_letters
 from chronik._jobs.dead_letters import LETTER_HOLD
 
 
@@ -18,7 +18,7 @@ def is_index(group: str) -> bool:
 
 def takes_letters(topic: TopicImage | None) -> bool:
     """Return whether the topic is a dead-letter topic."""
-    return topic is not None and topic.configs.get(TAKES_LETTERS, "").strip().lower() == "true"
+    return topic is not None and enables_letters(topic.configs)
 
 
 def holds_letters(topic: TopicImage) -> bool:

@@ -18,7 +18,7 @@ from broker.shares.base.topics import holds_letters, index_name, takes_letters
 from broker.shares.dead_letters.index import DeadLetterIndex, label_of
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.delivery.table import QueueTable
-from broker.shares.operators.job_requests import Spans, check_query, check_spans, checked_partition, read_below
+from broker.shares.operators.job_requests import Spans, check_query, check_spans, checked_partition, position_answer, read_below
 from broker.shares.reports.job_scan import JobScan
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX
 from chronik._jobs.queries import END, ActionResult, JobAnswer, JobQuery, LetterAction
@@ -94,7 +94,7 @@ class LetterRequests:
         return True
 
     def _maybe_begin(self, queues: PartitionQueues) -> None:
-        """Begin an index if the partition needs one. A mirror's copy does not, because its letters are handled in its source."""
+        """Begin an index if the partition needs one. A mirror's copy gets that of its source."""
         partition = queues.partition
         name = index_name(partition.topic_id)
         has_own_records = partition.log_start_offset < partition.high_watermark and not partition.config.is_copy
@@ -106,7 +106,7 @@ class LetterRequests:
         partition = queues.partition
         self._maybe_begin(queues)
         index = queues.queues.get(index_name(partition.topic_id))
-        if not isinstance(index, DeadLetterIndex):
+        if not isinstance(index, DeadLetterIndex) or partition.config.is_copy:  # the letters of a copy are handled in its source
             return None
         if not index.open:
             await self._commit(queues)
@@ -146,6 +146,8 @@ class LetterRequests:
     async def _serve_query(self, question: tuple[str, bytes, JobQuery]) -> JobAnswer:
         group, partition_id, query = question
         queues = self._table.get(GroupId(partition_id))
+        if query.position:
+            return position_answer(self._context, queues.partition, index_name(queues.partition.topic_id))
         end_offset = queues.partition.high_watermark
         index = await self._index(queues, group)
         answer = JobAnswer(queues.partition.topic_id, self._context.wall_time_ms(), False)

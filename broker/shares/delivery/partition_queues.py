@@ -8,7 +8,6 @@ from functools import partial
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.partition.api import CommandResult
 from broker.partition.partition import Partition
-from broker.partition.runs import RunTable
 from broker.partition.shares import Progress, ShareCommand
 from broker.partition.waiters import FetchWaiters
 from broker.shares.base.context import ShareContext
@@ -56,14 +55,18 @@ class PartitionQueues:
         """No further group can begin."""
         return len(self.queues) >= GROUPS_MAX or self.context.overfull
 
-    def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None], unfinished: RunTable | None = None) -> None:
-        """Let a group begin at `offset`. It gets no job before the commit, or the next leader could choose a later start. Raises KafkaError."""
+    def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None]) -> None:
+        """Let a group begin at `offset`. Raises KafkaError."""
+        self.store(group, Progress(offset), done)
+
+    def store(self, group: str, progress: Progress, done: Callable[[ErrorCode], None]) -> None:
+        """Give a group a position. It gets no job before the commit, or the next leader could choose a later start. Raises KafkaError."""
         if group not in self.queues and self.is_full:
             raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
         self._remove(group)
-        queue = self.queues[group] = self._new_queue(group, Progress(offset, unfinished or RunTable()), self)
-        if unfinished:
-            self.partition.shares.write_whole()  # a change has only the runs that the ledger has touched
+        queue = self.queues[group] = self._new_queue(group, progress, self)
+        if progress.runs or progress.history:
+            self.partition.shares.write_whole()  # a change has only the runs and events that the ledger has touched
 
         def committed(error: ErrorCode) -> None:
             queue.open = not error and self.queues.get(group) is queue

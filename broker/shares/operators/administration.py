@@ -6,15 +6,19 @@ repeated.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.levels import RELEASE_0_7, check_finalized
+from broker.partition.shares import PackedProgress
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.peers import called_back
 from broker.shares.operators.positions import Positions
 from broker.shares.reports.position import Position
+from broker.shares.reports.unread import has_unread_jobs
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
@@ -39,17 +43,36 @@ class ShareAdministration:
         finally:
             group.reserved = False
 
-    async def set_offsets(
-        self, group_id: str, topics: Collection[TopicImage], offsets: Mapping[GroupId, int], by_mirror: bool = False
-    ) -> dict[GroupId, Position]:
+    @asynccontextmanager
+    async def _changing(
+        self, group_id: str, topics: Collection[TopicImage], partitions: Collection[GroupId], by_mirror: bool
+    ) -> AsyncIterator[ShareGroup]:
         def prepare(group: ShareGroup) -> None:
             group.add_topics(topics)
             for topic in topics:
-                group.note_resets(topic, [one.partition for one in topic.partitions if one.group_id in offsets], by_mirror)
+                group.note_resets(topic, [one.partition for one in topic.partitions if one.group_id in partitions], by_mirror)
 
-        async with self._reserved(group_id, create=True):
+        async with self._reserved(group_id, create=True) as group:
             await self._cluster.run(group_id, prepare)
-            return await self._positions.set(group_id, offsets)
+            yield group
+
+    async def set_offsets(
+        self, group_id: str, topics: Collection[TopicImage], offsets: Mapping[GroupId, int], keeps_unfinished: bool = False
+    ) -> dict[GroupId, Position]:
+        """Reset the group. Its unfinished jobs before these offsets stay, or else count as cancelled."""
+        if keeps_unfinished:
+            check_finalized(self._image(), RELEASE_0_7, "A reset that keeps unfinished jobs")
+        async with self._changing(group_id, topics, offsets, by_mirror=False) as group:
+            unread = {one.group_id for topic in topics for one in topic.partitions if has_unread_jobs(group_id, group, topic, one.partition)}
+            return await self._positions.reset(group_id, offsets, keeps_unfinished, unread)
+
+    async def copy_positions(self, group_id: str, topics: Collection[TopicImage], positions: Mapping[GroupId, PackedProgress]) -> None:
+        """Give the group the positions that it has in the source of a mirror."""
+        async with self._changing(group_id, topics, positions, by_mirror=True):
+            stores = (self._positions.store(group_id, *one) for one in positions.items())
+            for result in await asyncio.gather(*stores, return_exceptions=True):  # the group stays reserved until all have ended
+                if result is not None:
+                    raise result
 
     async def delete_offsets(self, group_id: str, topics: Mapping[str, bytes]) -> set[bytes]:
         """Delete the group's state in some topics, given as ids by name. Return the ids that the group knew.

@@ -9,8 +9,9 @@ from functools import partial
 import msgspec
 
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.levels import RELEASE_0_6, check_finalized
+from broker.metadata.levels import RELEASE_0_6, RELEASE_0_7, check_finalized, is_finalized
 from broker.metadata.operations.controller import sleep
+from broker.partition.partition import Partition
 from broker.partition.shares import Progress
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
@@ -78,6 +79,8 @@ class JobRequests:
         context = self._context
         queues = self._table.get(GroupId(queue_id.partition_id))
         partition = queues.partition
+        if query.position:
+            return position_answer(context, partition, queue_id.group)
         queue = queues.queues.get(queue_id.group)
         if queue is None:
             ledger = Ledger(Progress(partition.log_start_offset if queue_id.has_unread_jobs else partition.high_watermark), Counter())
@@ -93,7 +96,10 @@ class JobRequests:
         if queue is not None:
             spans = [self._explained(queue, span, whole=query.stop == query.first + 1) for span in spans]
             holders = queue.scheduler.key_queues.holders(query.keys)
-        return JobAnswer(partition.topic_id, wall_ms, settings.read_committed, scan.next_offset, spans, counts, holders)
+        finished = None
+        if not query.spans_max and is_finalized(context.image(), RELEASE_0_7):
+            finished = 0 if queue is None else scan.finished(partition.log_start_offset)
+        return JobAnswer(partition.topic_id, wall_ms, settings.read_committed, scan.next_offset, spans, counts, holders, finished=finished)
 
     def _explained(self, queue: Queue, span: JobSpan, whole: bool) -> JobSpan:
         """Add the part of a reason that is not stored, if the leader still has it in memory."""
@@ -120,6 +126,13 @@ class JobRequests:
         if error:
             raise KafkaError(error)
         return result
+
+
+def position_answer(context: ShareContext, partition: Partition, group: str) -> JobAnswer:
+    """Return the committed position of a group, or of a dead-letter index."""
+    progress = partition.shares.groups.get(group)
+    position = b"" if progress is None else msgspec.msgpack.encode(progress.pack())
+    return JobAnswer(partition.topic_id, context.wall_time_ms(), False, position=position)
 
 
 def _run_now(queue: Queue, spans: Spans) -> ActionResult:

@@ -20,6 +20,10 @@ SECTIONS_MAX = 40
 _FIRST = attrgetter("first")
 
 
+def _shared(run: Run, first: int, stop: int) -> int:
+    return max(min(run.stop, stop) - max(run.first, first), 0)
+
+
 class JobScan:
     """Answers one query from a ledger."""
 
@@ -63,6 +67,18 @@ class JobScan:
         for span in spans:
             counts[span.state, exception_of(span.reason)] += span.stop - span.first
         return [(state, exception, count) for (state, exception), count in counts.items() if self._wants(state, exception)]
+
+    def finished(self, log_start_offset: int) -> int:
+        """Count the finished records that still exist, whatever the query asks for."""
+        ledger = self._ledger
+        first = max(self._query.first, log_start_offset)
+        stop = min(self.next_offset, ledger.end_offset)
+        unfinished = sum(_shared(run, first, stop) for run in ledger.runs.values())
+        for section in self._sections:
+            is_covered = first <= section.first and section.stop <= stop
+            runs = () if is_covered else ledger.waiting.between(section.first, section.stop)
+            unfinished += section.tally.total() if is_covered else sum(_shared(run, first, stop) for run in runs)
+        return max(self._kept.count(first, stop) - unfinished, 0)
 
     def _wants(self, state: JobState, failure: str) -> bool:
         query = self._query

@@ -112,6 +112,13 @@ class Ledger:
         finished = [first for first, run in changed.items() if not run]
         return Change(self.end_offset, [run for run in changed.values() if run], finished, totals, [], history)
 
+    def progress(self) -> Progress:
+        """Return a copy of the queue's position, with the changes that are not committed yet."""
+        runs = self.waiting.copy()
+        for run in self.runs.values():
+            runs.put(run)
+        return Progress(self.end_offset, runs, copy(self.totals), self.history.events())
+
     def ready(self) -> list[Run]:
         return [self.runs[first] for first in self._ready]
 

@@ -33,7 +33,10 @@ class LetterHistory:
         """Return the events for the next command: all of them, or the new ones."""
         new = self._new
         self._new = []
-        return list(self._known) if whole else new
+        return self.events() if whole else new
+
+    def events(self) -> list[LetterEvent]:
+        return list(self._known)
 
     def closing_of(self, offset: int) -> LetterEventKind | None:
         """Return how a letter was closed, if that is still known."""

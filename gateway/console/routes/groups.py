@@ -11,10 +11,11 @@ from broker.coordinator.groups.lag import LagStatus
 from chronik._jobs.client.listing import JobListing
 from chronik._jobs.client.pausing import paused_topics
 from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC
+from chronik._jobs.client.resets import plan_reset, replays
 from chronik._jobs.client.unfinished import Place, Selection
 from chronik._jobs.obstacles import Obstacle
 from chronik._jobs.settings import ALL_TOPICS
-from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.security.acls import Resource
 from gateway.console.record_states import state_in
@@ -41,6 +42,7 @@ class Move(BaseModel):
 
 class Reset(Group):
     moves: list[Move]
+    keeps_unfinished: bool = False
 
 
 def _watched(visit: Visit, **wanted: str | None) -> dict[str, Any]:
@@ -144,8 +146,12 @@ def record_states(visit: Reading, topic: Name, partition: Int, offset: Long, gro
 
 
 @routes.get("/group/reset")
-def preview_reset(visit: Reading, group: Name, way: Way, topic: Name = "", partition: Int | None = None, value: Signed = 0) -> Response:
-    rows = groups.describe(visit.client, group)["partitions"]
+def preview_reset(
+    visit: Reading, group: Name, way: Way, topic: Name = "", partition: Int | None = None, value: Signed = 0, keep_unfinished: bool | None = None
+) -> Response:
+    """The rows of a share group also count its jobs. `keep_unfinished` is the flag of `chronik group reset`."""
+    described = groups.describe(visit.client, group)
+    rows = described["partitions"]
     current = {(row["topic"], row["partition"]): row["offset"] for row in rows if topic in ("", row["topic"]) and row["offset"] is not None}
     if way != "by":  # a partition that stays without an offset would start where auto.offset.reset says
         for name in {topic} if topic else {row["topic"] for row in rows}:
@@ -153,12 +159,20 @@ def preview_reset(visit: Reading, group: Name, way: Way, topic: Name = "", parti
                 current.setdefault((name, one.partition_index), None)
     current = {place: offset for place, offset in current.items() if partition in (None, place[1])}
     new = groups.new_offsets(visit.client, current, way, value if way == "by" else max(0, value))
-    return answer([{"topic": place[0], "partition": place[1], "offset": current[place], "new_offset": new[place]} for place in sorted(new)])
+    moves = {place: {"topic": place[0], "partition": place[1], "offset": current[place], "new_offset": new[place]} for place in sorted(new)}
+    if described["type"] != "share":
+        return answer(list(moves.values()))
+    plan = plan_reset(visit.client, group, new, replays(way, value) if keep_unfinished is None else keep_unfinished)
+    return answer([move | plan.counts(place) | {"keeps_unfinished": plan.keeps_unfinished} for place, move in moves.items()])
 
 
 @routes.post("/group/reset")
 def reset(visit: Changing, body: Reset) -> None:
-    groups.commit(visit.client, body.group, {(move.topic, move.partition): move.new_offset for move in body.moves})
+    offsets = {(move.topic, move.partition): move.new_offset for move in body.moves}
+    if body.keeps_unfinished:
+        share_groups.reset(visit.client, body.group, offsets, keeps_unfinished=True)
+    else:
+        groups.commit(visit.client, body.group, offsets)
 
 
 @routes.post("/group/delete")

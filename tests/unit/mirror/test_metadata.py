@@ -21,8 +21,11 @@ from broker.metadata.operations.operations import (
 )
 from broker.metadata.records import AclsChanged, FeatureLevelRaised, decode_records, encode_records
 from broker.mirror.groups import follows_share, replaces
+from broker.mirror.queues import CopiedPosition
 from broker.mirror.settings import settings_of_copy
+from broker.partition.shares import PackedProgress
 from broker.settings import MAX_MESSAGE_BYTES_LIMIT, broker_settings
+from broker.shares.reports.position import Position
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsResourceResult
 from chronik._kafka.security.acls import Acl
@@ -146,7 +149,18 @@ def test_a_group_that_is_reset_here_stays_reset_while_the_source_stands_still(se
 
 def test_a_share_group_follows_only_a_source_that_moves():
     cases = [(None, 5), (0, 5), (9, 5), (9, None), (3, None), (3, 3), (9, 9)]
-    assert [follows_share(5, known, settled) for known, settled in cases] == [True, False, False, False, True, True, True]
+    assert [follows(known, settled) for known, settled in cases] == [True, False, False, False, True, True, True]
+
+
+def test_a_first_round_takes_back_nothing_that_members_have_finished_here():
+    assert [follows(5, None, lag) for lag in (1, 2, 3)] == [False, False, True]
+    assert follows(9, None, had_members=False)
+
+
+def follows(known, settled, lag=0, had_members=True):
+    """The source's position begins at offset 5, has two unfinished jobs, and the digest 5."""
+    here = None if known is None else Position(start_offset=known, lag=lag)
+    return follows_share(CopiedPosition(PackedProgress(5, []), 5, 2, 5), here, settled, False, had_members)
 
 
 @pytest.mark.parametrize(

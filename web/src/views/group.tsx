@@ -146,7 +146,7 @@ function Actions({ group, partitions, members, may, queue, lag }: Details) {
         </p>
       </Action>
       <DialogButton label="Reset offsets" look={queue ? undefined : "primary"} allowed={may.includes("read")}>
-        {(close) => <Reset group={group} topics={topics} active={members.length > 0} close={close} />}
+        {(close) => <Reset group={group} topics={topics} queue={Boolean(queue)} active={members.length > 0} close={close} />}
       </DialogButton>
       <Pausing verb="Pause" group={group} topics={active} jobs={Number(lag)} allowed={mayPause && active.length > 0} />
       <Pausing verb="Resume" group={group} topics={paused} jobs={Number(lag)} allowed={mayPause && Boolean(queue?.paused_topics.length)} />

@@ -8,10 +8,22 @@ import { Card } from "../ui/layout";
 import { Empty, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
 
-type Move = { topic: string; partition: number; offset: Long | null; new_offset: Long };
+/** Only the moves of a queue count jobs. */
+type Move = {
+  topic: string;
+  partition: number;
+  offset: Long | null;
+  new_offset: Long;
+  repeated_jobs?: number;
+  kept_jobs?: number;
+  dropped_jobs?: number;
+  keeps_unfinished?: boolean;
+};
+type Props = { group: string; topics: string[]; queue: boolean; active: boolean; close: () => void };
 
 const ALL = "All topics";
 const WAYS = { earliest: "To the first record", latest: "To the end", time: "To a time", offset: "To an offset", by: "By a number of records" };
+const EARLIER_JOBS = { "": "Keep them in a replay, cancel them in a skip", true: "Keep them", false: "Cancel them" };
 
 function effect({ offset, new_offset }: Move): string | null {
   if (offset === null) return null;
@@ -20,18 +32,31 @@ function effect({ offset, new_offset }: Move): string | null {
   return distance > 0 ? `skips ${count(String(distance))}` : `repeats ${count(String(-distance))}`;
 }
 
-const COLUMNS: Column<Move>[] = [
+const OFFSETS: Column<Move>[] = [
   { title: "Partition", value: (row) => `${row.topic}-${row.partition}` },
   numbers("Now", (row) => row.offset),
   numbers("Afterwards", (row) => row.new_offset),
-  { title: "Effect", show: effect, class: "right" },
+];
+const OF_CONSUMERS: Column<Move>[] = [...OFFSETS, { title: "Effect", show: effect, class: "right" }];
+const OF_QUEUES: Column<Move>[] = [
+  ...OFFSETS,
+  numbers("Repeats", (row) => row.repeated_jobs ?? null),
+  numbers("Keeps", (row) => row.kept_jobs ?? null),
+  numbers("Cancels", (row) => row.dropped_jobs ?? null),
 ];
 
-export function Reset({ group, topics, active, close }: { group: string; topics: string[]; active: boolean; close: () => void }) {
+export function Reset({ group, topics, queue, active, close }: Props) {
   const [way, setWay] = useState("earliest");
   const [moves, setMoves] = useState<Move[]>();
-  async function preview({ topic, partition, time, value }: Values) {
-    const query = { group, way, partition, topic: topic === ALL ? "" : topic, value: time ? new Date(time).getTime() : value };
+  async function preview({ topic, partition, time, value, earlier }: Values) {
+    const query = {
+      group,
+      way,
+      partition,
+      keep_unfinished: earlier,
+      topic: topic === ALL ? "" : topic,
+      value: time ? new Date(time).getTime() : value,
+    };
     setMoves(await request<Move[]>(apiUrl("group/reset", query)));
   }
   const warning = active && (
@@ -40,11 +65,23 @@ export function Reset({ group, topics, active, close }: { group: string; topics:
     </Notice>
   );
   if (moves) {
+    const dropped = moves.reduce((sum, row) => sum + (row.dropped_jobs ?? 0), 0);
+    const body = { group, moves, keeps_unfinished: moves.some((row) => row.keeps_unfinished) };
     return (
-      <Form key="apply" submit="Apply" danger cancel={close} run={() => change("group/reset", { group, moves }).then(close)}>
+      <Form key="apply" submit="Apply" danger cancel={close} run={() => change("group/reset", body).then(close)}>
         {warning}
+        {dropped > 0 && (
+          <Notice tone="warn" title={`Unfinished jobs that this cancels: ${count(dropped)}`}>
+            They lie before the new offsets, and will never run.
+          </Notice>
+        )}
         <Card>
-          <Table rows={moves} columns={COLUMNS} id={(row) => `${row.topic}-${row.partition}`} empty={<Empty title="No offsets to change" />} />
+          <Table
+            rows={moves}
+            columns={queue ? OF_QUEUES : OF_CONSUMERS}
+            id={(row) => `${row.topic}-${row.partition}`}
+            empty={<Empty title="No offsets to change" />}
+          />
         </Card>
       </Form>
     );
@@ -60,6 +97,7 @@ export function Reset({ group, topics, active, close }: { group: string; topics:
       {way === "time" && <Input label="Time" name="time" type="datetime-local" step="1" required />}
       {way === "offset" && <Input label="Offset" name="value" pattern="\d+" required />}
       {way === "by" && <Input label="Records" name="value" pattern="-?\d+" required hint="A negative number repeats records." />}
+      {queue && <Select label="Unfinished jobs before that" name="earlier" options={EARLIER_JOBS} />}
     </Form>
   );
 }

@@ -99,6 +99,10 @@ class ShareGroup(ManagedGroup):
     def is_full(self) -> bool:
         return len(self.members) >= int_setting(self.surroundings.settings, "group.share.max.size")
 
+    @property
+    def has_had_members(self) -> bool:
+        return bool(self.members) or self.epoch > 1  # `stored` gives it the first epoch
+
     def has_subscribers(self, topic: str) -> bool:
         return topic in self._subscribers
 

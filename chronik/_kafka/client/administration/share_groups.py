@@ -68,13 +68,16 @@ def forget_topic(client: Client, group: str, topic: str) -> bool:
     return client.retry(attempt, repeatable=False)
 
 
-def reset(client: Client, group: str, offsets: Mapping[TopicPartition, int]) -> None:
-    """Let a group without members begin again at these offsets. Creates a missing group."""
+def reset(client: Client, group: str, offsets: Mapping[TopicPartition, int], keeps_unfinished: bool = False) -> None:
+    """Let a group without members begin again at these offsets. Creates a missing group.
+
+    `keeps_unfinished`: its jobs before them stay. Brokers other than Chronik 0.7.0 or later ignore that.
+    """
     topics: dict[str, alter.AlterShareGroupOffsetsRequestTopic] = {}
     for (name, number), offset in offsets.items():
         topic = topics.setdefault(name, alter.AlterShareGroupOffsetsRequestTopic(topic_name=name))
         topic.partitions.append(alter.AlterShareGroupOffsetsRequestPartition(partition_index=number, start_offset=offset))
-    request = alter.AlterShareGroupOffsetsRequest(group_id=group, topics=list(topics.values()))
+    request = alter.AlterShareGroupOffsetsRequest(group_id=group, topics=list(topics.values()), keeps_unfinished=keeps_unfinished)
 
     def attempt() -> None:
         answer = client.coordinator(group).ask(request, alter.AlterShareGroupOffsetsResponse)

@@ -14,6 +14,7 @@ _S_16s = Struct(">16s")
 _S_16sB = Struct(">16sB")
 _S_16si = Struct(">16si")
 _S_16siB = Struct(">16siB")
+_S_t = Struct(">?")
 _S_ih = Struct(">ih")
 _S_ihB = Struct(">ihB")
 _S_iqB = Struct(">iqB")
@@ -97,7 +98,7 @@ class JobChange(Structure):
 
 
 class AlterShareGroupOffsetsRequest(Message):
-    __slots__ = ("group_id", "topics", "job_changes")
+    __slots__ = ("group_id", "topics", "job_changes", "keeps_unfinished")
 
     api_key = 91
     min_version = 0
@@ -107,6 +108,7 @@ class AlterShareGroupOffsetsRequest(Message):
     group_id: str
     topics: list[AlterShareGroupOffsetsRequestTopic]
     job_changes: list[JobChange]
+    keeps_unfinished: bool
 
     def __init__(
         self,
@@ -114,10 +116,12 @@ class AlterShareGroupOffsetsRequest(Message):
         group_id: str = '',
         topics: list[AlterShareGroupOffsetsRequestTopic] = UNSET,
         job_changes: list[JobChange] = UNSET,
+        keeps_unfinished: bool = False,
     ) -> None:
         self.group_id = group_id
         self.topics = [] if topics is UNSET else topics
         self.job_changes = [] if job_changes is UNSET else job_changes
+        self.keeps_unfinished = keeps_unfinished
 
 
 class AlterShareGroupOffsetsResponsePartition(Structure):
@@ -339,6 +343,7 @@ def _decode_alter_share_group_offsets_request_v0(buffer, position, size):
     _tags = buffer[position]
     position += 1
     job_changes = []
+    keeps_unfinished = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -364,12 +369,18 @@ def _decode_alter_share_group_offsets_request_v0(buffer, position, size):
                     raise bad_length("AlterShareGroupOffsetsRequest.job_changes", position, -1)
                 if position != _tag_end:
                     raise bad_tag("AlterShareGroupOffsetsRequest.job_changes", position, _tag_end)
+            elif _tag == 10001:
+                keeps_unfinished = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("AlterShareGroupOffsetsRequest.keeps_unfinished", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(AlterShareGroupOffsetsRequest)
     item.group_id = group_id
     item.topics = topics
     item.job_changes = job_changes
+    item.keeps_unfinished = keeps_unfinished
     return item, position
 
 
@@ -447,7 +458,7 @@ def _encode_alter_share_group_offsets_request_v0(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_alter_share_group_offsets_request_topic_list_v0(out, _items)
-    if item.job_changes:
+    if item.job_changes or item.keeps_unfinished:
         _count = 0
         _section = bytearray()
         if item.job_changes:
@@ -462,6 +473,11 @@ def _encode_alter_share_group_offsets_request_v0(out, item):
             if _items:
                 _encode_job_change_list_v0(_body, _items)
             write_tag(_section, 10000, _body)
+        if item.keeps_unfinished:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.keeps_unfinished)
+            write_tag(_section, 10001, _body)
         write_uvarint(out, _count)
         out += _section
     else:

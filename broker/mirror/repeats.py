@@ -1,0 +1,75 @@
+"""Counts the jobs that run again after a promotion or a revert, and the dead letters that are open again. Each count is an upper bound."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+from broker.metadata.image import MetadataImage
+from broker.mirror.positions import GroupOffsets, letter_places, source_groups
+from broker.mirror.queues import SourceQueues
+from broker.mirror.source import EARLIEST, LATEST, Place, Source, leaders_of
+
+ONLY_OFFSETS = "only Chronik 0.7.0 or later, with the upgrade finalized on both sides, copies more than the first unfinished offset"
+
+
+class Repeats:
+    """Collects the counts of one command, with a warning for each."""
+
+    def __init__(self) -> None:
+        self.jobs = 0
+        self.letters = 0
+        self.warnings: list[str] = []
+
+    def add_jobs(self, group: str, count: int, reason: str) -> None:
+        if count > 0:
+            self.jobs += count
+            self.warnings.append(f"up to {count} {'job' if count == 1 else 'jobs'} of group {group} will run again: {reason}")
+
+    def add_letters(self, counts: Mapping[Place, int], reason: str) -> None:
+        by_topic: Counter[str] = Counter()
+        for (topic, _), count in counts.items():
+            by_topic[topic] += count
+        for topic, count in sorted((+by_topic).items()):
+            self.letters += count
+            self.warnings.append(f"up to {count} closed dead {'letter' if count == 1 else 'letters'} of {topic} will be open again: {reason}")
+
+
+def finished_after_offset(group: GroupOffsets, ends: Mapping[Place, int]) -> int:
+    """Return the finished records after the first unfinished one, in the partitions of `ends`."""
+    return sum(max(ends[place] - one.offset - group.lags.get(place, 0), 0) for place, one in group.offsets.items() if place in ends)
+
+
+def unfinished(group: GroupOffsets, ends: Mapping[Place, int]) -> int:
+    return sum(group.lags.get(place, max(ends[place] - one.offset, 0)) for place, one in group.offsets.items() if place in ends)
+
+
+async def of_promotion(source: Source, image: MetadataImage, topics: Collection[str]) -> Repeats:
+    """Raises SourceError."""
+    repeats = Repeats()
+    groups = {name: group for name, group in (await source_groups(source, set(topics))).items() if group.share}
+    letters = letter_places(image, topics)
+    if not groups and not letters:
+        return repeats
+    leaders = leaders_of((await source.topics(topics)).values())
+    ends = await source.offsets(leaders, LATEST)
+    queues = SourceQueues(source, image)
+    for name, group in sorted(groups.items()):
+        told = await queues.of_group(await source.coordinator(name), name, list(group.offsets))
+        repeats.add_jobs(name, finished_after_offset(group, {place: end for place, end in ends.items() if place not in told}), ONLY_OFFSETS)
+        if group.active:
+            repeats.add_jobs(name, unfinished(group, ends), "its members in the source may still finish them")
+    used = [place for place in letters if ends.get(place)]
+    told = await queues.of_letters(await source.groups(), used) if used else {}
+    starts = await source.offsets({place: leaders[place] for place in used if place not in told}, EARLIEST)
+    repeats.add_letters({place: ends[place] - start for place, start in starts.items()}, "the source does not tell which are closed")
+    return repeats
+
+
+def of_forced_promotion(groups: Mapping[str, GroupOffsets], ends: Mapping[Place, int]) -> Repeats:
+    """`groups` and `ends` are those of the copy."""
+    repeats = Repeats()
+    for name, group in sorted(groups.items()):
+        if group.share:
+            repeats.add_jobs(name, unfinished(group, ends), "they are unfinished here, and the source may have finished them")
+    return repeats

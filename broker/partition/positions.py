@@ -1,0 +1,81 @@
+"""Derives one position of a queue from another, and counts the jobs that such a change repeats or drops. Pure.
+
+A position is a set of unfinished offsets, and not one offset: a single delayed job can lie far before the finished ones.
+No function changes its arguments.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from typing import NamedTuple
+
+from broker.partition.kept import ALL_KEPT, Kept
+from broker.partition.runs import NEVER
+from broker.partition.shares import LetterEventKind, Progress, Totals
+
+
+class Stored(NamedTuple):
+    """The offsets of a partition, and those of them that thinning has left."""
+
+    offsets: range
+    kept: Kept = ALL_KEPT
+
+    def count(self, first: int, stop: int) -> int:
+        """Return how many offsets from `first` to before `stop` exist."""
+        return self.kept.count(max(first, self.offsets.start), min(stop, self.offsets.stop))
+
+
+class Effect(NamedTuple):
+    """The effect of a new position on a queue. The markers of transactions count as jobs, so each number is an upper bound."""
+
+    repeats: int = 0
+    """So many finished jobs become unfinished."""
+    drops: int = 0
+    """So many unfinished jobs will never run."""
+
+
+def unfinished_count(progress: Progress, stored: Stored) -> int:
+    return sum(stored.count(first, stop) for first, stop in _unfinished(progress))
+
+
+def effect_of(before: Progress, after: Progress, stored: Stored) -> Effect:
+    """Compare two positions in the same records. This takes a step for each run, so it does not belong on the event loop."""
+    in_both = sum(stored.count(first, stop) for first, stop in _overlaps(_unfinished(before), _unfinished(after)))
+    return Effect(unfinished_count(after, stored) - in_both, unfinished_count(before, stored) - in_both)
+
+
+def _unfinished(progress: Progress) -> Iterator[tuple[int, int]]:
+    yield from ((run.first, run.stop) for run in progress.runs)
+    yield progress.end_offset, NEVER
+
+
+def _overlaps(one: Iterable[tuple[int, int]], other: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+    """Yield the offsets that both have. The ranges of each ascend, and do not overlap."""
+    reached = 0
+    for first, stop in merge(one, other):
+        if first < reached:
+            yield first, min(stop, reached)
+        reached = max(reached, stop)
+
+
+def unread_from(progress: Progress, offset: int) -> Progress:
+    """Return the position in which all records from `offset` on are unfinished. The jobs before it stay as they are."""
+    if offset >= progress.end_offset:
+        return progress
+    # A deduplication id has no offset. If it stayed, the queue would take the first copy of a resent job for a repeated one.
+    closings = [event for event in progress.history if event.kind != LetterEventKind.COPY_SEEN]
+    return Progress(offset, progress.runs.below(offset), progress.totals, closings)
+
+
+def reset_to(progress: Progress, offset: int, keeps_unfinished: bool, stored: Stored) -> Progress:
+    """Return the position after a reset. The unfinished jobs before `offset` stay, or else count as cancelled.
+
+    The other totals begin again. That of cancelled jobs goes on, so that a repeated reset does not hide what the first has dropped.
+    """
+    replayed = unread_from(progress, offset)
+    totals = Totals(cancelled=progress.totals.cancelled)
+    if keeps_unfinished:
+        return Progress(replayed.end_offset, replayed.runs, totals, replayed.history)
+    totals.cancelled += replayed.runs.records + stored.count(replayed.end_offset, offset)
+    return Progress(offset, totals=totals, history=replayed.history)
