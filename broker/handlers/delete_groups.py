@@ -11,6 +11,7 @@ from broker.serving.groups import coordinator
 from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
+from broker.shares.reports.unread import topics_by_named_group
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 from chronik._kafka.security.acls import Operation, Resource
@@ -38,12 +39,15 @@ def handle(services: Services, request: Request, body: DeleteGroupsRequest, repl
         except KafkaError as error:
             failed(group_id, error)
 
+    named = topics_by_named_group(services.broker.image)
     if not names:
         reply(DeleteGroupsResponse())
     for group_id in names:
         try:
             machine = coordinator(services, group_id, may_be_empty=True)
-            if isinstance(machine.find(group_id), ShareGroup):
+            found = machine.find(group_id)
+            is_unknown = found is None and group_id not in machine.state.entries
+            if isinstance(found, ShareGroup) or (is_unknown and group_id in named):
                 services.broker.shares.cluster.tasks.spawn(delete_share_group(group_id))
             else:
                 machine.delete_group(group_id, partial(deleted, group_id), partial(failed, group_id), request_bytes=request.kept_bytes)

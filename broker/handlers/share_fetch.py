@@ -92,6 +92,8 @@ class _PendingFetch:
         self._loading: dict[GroupId, int] = {}
         self._deliveries: dict[GroupId, Delivery] = {}
         self._problems: dict[GroupId, Problem] = {}
+        self._refusals: dict[GroupId, Problem] = {}
+        """These partitions have no place for the group. The request waits all the same, or its client would repeat it without a pause."""
         self._expired = body.max_wait_ms <= 0
         self._scheduled = False
         self._timer: Slot | None = None
@@ -149,8 +151,11 @@ class _PendingFetch:
         self._stop_waiting(partition_id)
         queues = share.queues(partition_id)
         queue = queues.queues.get(session.group)
+        self._refusals.pop(partition_id, None)
         if queue is None:
             share.shares.starter.start(queues, session.group)
+            if (refusal := queues.refusal()) is not None:
+                self._refusals[partition_id] = problem_of(refusal)
         elif self._bytes_min:
             self._offered[partition_id] = queue.available_bytes()
         elif queue.open and (delivery := Dispatch(queue, self._demand).run()).acquired:
@@ -200,6 +205,7 @@ class _PendingFetch:
     def respond(self) -> None:
         """Only the first response of a session names the partitions without news."""
         self._release()
+        self._problems = self._refusals | self._problems
         share = self._share
         named = share.session.partitions if self._body.share_session_epoch == OPEN else {**self._deliveries, **self._problems, **share.acknowledged}
         topics: dict[bytes, list[PartitionData]] = {}

@@ -18,8 +18,10 @@ from broker.shares.delivery.sessions import Sessions
 from broker.shares.delivery.starter import QueueStarter
 from broker.shares.delivery.table import QueueTable
 from broker.shares.operators.administration import ShareAdministration
+from broker.shares.operators.expiry import GroupExpiry
 from broker.shares.operators.job_requests import JobRequests
 from broker.shares.operators.positions import FindPartition, Positions
+from broker.shares.operators.remains import GroupRemains
 from broker.shares.rates.requests import TokenRequests
 from broker.shares.retention.holds import RetentionHolds
 from wal.entry import GroupId
@@ -40,7 +42,9 @@ class ShareService:
         self.starter = QueueStarter(context, cluster)
         self.positions = Positions(self.table, find, cluster.peers, context.image)
         self.jobs = JobRequests(context, cluster, self.table)
-        self.administration = ShareAdministration(cluster, self.positions, context.image)
+        remains = GroupRemains(cluster, context.image, self.letters.discard_all)
+        self.administration = ShareAdministration(cluster, self.positions, context.image, remains)
+        self.expiry = GroupExpiry(context, cluster, self.table, self.positions, self.administration, self.letters.count)
 
     def _new_queue(self, group: str, stored: Progress, owner: Owner) -> Queue:
         kind = DeadLetterIndex if is_index(group) else Queue

@@ -15,6 +15,7 @@ class Obstacle(StrEnum):
     LOCK_LIMIT = "lock_limit"
     KEY_LIMIT = "key_limit"
     RUN_LIMIT = "run_limit"
+    DYING_JOBS = "dying_jobs"
     OPEN_TRANSACTION = "open_transaction"
     DEAD_LETTER_TOPIC = "dead_letter_topic"
     DISK_FULL = "disk_full"

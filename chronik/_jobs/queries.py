@@ -5,6 +5,7 @@ A leader knows jobs only by their offsets. The client reads their keys and value
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from hashlib import blake2b
 
@@ -73,6 +74,24 @@ def exception_of(headline: str) -> str:
 def letter_exception(reason: str) -> str:
     """Return the type, by which dead letters are grouped."""
     return exception_of(headline_of(reason))[: EXCEPTION_CHARACTERS_MAX - LABEL_CHARACTERS]
+
+
+def portions(offsets: Iterable[range], size: int) -> Iterator[list[range]]:
+    """Divide the offsets into portions of at most `size`."""
+    part: list[range] = []
+    room = size
+    for span in offsets:
+        rest = span
+        while len(rest) >= room:
+            yield [*part, rest[:room]]
+            rest = rest[room:]
+            part = []
+            room = size
+        if rest:
+            part.append(rest)
+            room -= len(rest)
+    if part:
+        yield part
 
 
 class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):

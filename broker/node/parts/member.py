@@ -226,6 +226,7 @@ class Member:
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
         optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self.limping.keep_aside]
         optional += [self._tier, self.remote.prefix.run, self.restores.run, partial(self.shares.holds.measure, self.replicas.by_id)]
+        optional += [partial(self.shares.expiry.run, self._base.time.passed_ms)]
         optional += [self._backups.run] if self._backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id, self._base.is_starved)
 

@@ -193,6 +193,7 @@ class GroupPositions:
             if not change.restoring:
                 group.check_unused()
             group.stored().add_topics(topics)
+            group.note_use()
 
         await _answer(partial(machine.managed.run, ShareGroup, change.group, add, create=True))
 

@@ -11,12 +11,14 @@ from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.partition.context import PartitionContext
+from broker.partition.partition import Partition
 from broker.settings.groups import GroupSettings
 from broker.shares.base.large_reads import LargeReads
 from broker.shares.base.problems import GroupProblems
 from broker.shares.base.reasons import REASONS_BYTES, TRACEBACKS_BYTES, ReasonCache
 from broker.shares.base.settings import ShareSettings
 from broker.shares.base.topics import index_holds, is_index
+from wal.entry import GroupId
 from wal.troubles import Trouble, Troubles
 
 log = logging.getLogger("chronik_cluster")
@@ -69,6 +71,10 @@ class ShareContext:
         self.wheel = TimerWheel(node.clock)
         self.counts: Counter[str] = Counter()
         """The metrics count records here, by what has happened to them."""
+        self.shut_out: dict[GroupId, set[str]] = {}
+        """These groups have found no place in a partition since `GroupExpiry` has last looked."""
+        self._losses: dict[tuple[str, GroupId], str] = {}
+        """Health shows the losses of these queues, under this subject."""
         self.key_queues_bytes = 0
         """The key queues of all queues take this much memory."""
         self.crowded = self.overfull = False
@@ -108,6 +114,17 @@ class ShareContext:
             self.troubles.clear(kind, subject)  # the metric has counted it
             self.problems.report(subject, kind, reason, self.clock.now_ms())
         self.warn(text, subject, *arguments)
+
+    def report_loss(self, group: str, partition: Partition, reason: str, count: int) -> None:
+        """Show in health that retention has deleted jobs, until that is long ago or the queue is deleted."""
+        subject = self._losses[group, partition.group_id] = f"{partition.topic} {group}"
+        self.troubles.report(LOST, reason, subject, count)
+
+    def forget_deleted_queues(self, partitions: Mapping[GroupId, Partition]) -> None:
+        for group, partition_id in list(self._losses):
+            partition = partitions.get(partition_id)
+            if partition is None or group not in partition.shares.groups:
+                self.troubles.clear(LOST, self._losses.pop((group, partition_id)))
 
     def warn(self, text: str, *arguments: object) -> None:
         """Log each kind of warning at most once a minute."""

@@ -38,6 +38,9 @@ class GroupProblems:
         if len(self._cases) > SUBJECTS_MAX:
             del self._cases[next(iter(self._cases))]
 
+    def forget(self, group: str) -> None:
+        self._cases.pop(group, None)
+
     def of(self, group: str, now_ms: int) -> tuple[GroupProblem, ...]:
         cases = self._current(group, now_ms).items()
         return tuple(GroupProblem(kind.code, case.reason, kind.action) for kind, case in cases if case.last_ms - case.first_ms >= kind.after_ms)

@@ -21,7 +21,7 @@ from broker.shares.delivery.table import QueueTable
 from broker.shares.operators.job_requests import Spans, check_query, check_spans, checked_partition, position_answer, read_below
 from broker.shares.reports.job_scan import JobScan
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX
-from chronik._jobs.queries import END, ActionResult, JobAnswer, JobQuery, LetterAction
+from chronik._jobs.queries import ACTION_RECORDS_MAX, END, ActionResult, JobAnswer, JobQuery, LetterAction, portions
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
 
@@ -78,6 +78,25 @@ class LetterRequests:
                 first = answer.next_offset
                 await sleep(self._context.clock, 0)
         return total
+
+    async def discard_all(self, group: str) -> None:
+        """Close the open letters in the group's dead-letter topic, because the group is deleted."""
+        image = self._context.image()
+        topic = image.topics.get(self._context.settings(group).dead_letter_topic)
+        if topic is None or not is_finalized(image, RELEASE_0_6):
+            return
+        for partition in topic.partitions:
+            if partition.group_id not in image.lost:
+                await self._discard_partition(group, topic, partition.partition)
+
+    async def _discard_partition(self, group: str, topic: TopicImage, index: int) -> None:
+        """An index without room learns of newer letters when older ones are closed, so an answer with letters is never the last."""
+        first = 0
+        while first < END:
+            answer = await self.query(group, topic, JobQuery(topic.name, index, first))
+            for part in portions((range(span.first, span.stop) for span in answer.spans), ACTION_RECORDS_MAX):
+                await self.close(group, topic, index, LetterAction.DISCARD, [(one.start, one.stop) for one in part])
+            first = answer.spans[-1].stop if answer.spans else answer.next_offset
 
     # On the leader
 

@@ -62,15 +62,21 @@ class DeadLetterWriter:
             await sleep(self._context.clock, 0)
 
     async def _attempt(self, queue: Queue) -> None:
+        if queue.partition.group_id not in self._partitions:
+            self._rest(queue)  # its topic is deleted, and may be restored
+            return
         try:
             await self._write(queue)
             queue.letters_fail = False
         except KafkaError as error:
             queue.letters_fail = True
             self._context.report(BLOCKED, "share group %r cannot write dead letters; the records wait: %s", queue.group, error)
-            self._resting.add(queue)
-            self._due.pop(queue, None)
-            self._context.clock.call_later(RETRY_MS, partial(self._retry, queue))
+            self._rest(queue)
+
+    def _rest(self, queue: Queue) -> None:
+        self._resting.add(queue)
+        self._due.pop(queue, None)
+        self._context.clock.call_later(RETRY_MS, partial(self._retry, queue))
 
     def _retry(self, queue: Queue) -> None:
         self._resting.remove(queue)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from broker.metadata.levels import RELEASE_0_3, is_finalized
+from broker.metadata.levels import RELEASE_0_3, RELEASE_0_7, is_finalized
 from broker.partition.api import CommandResult
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress, ShareCommand
@@ -20,6 +20,7 @@ UNPAGED_RUNS_MAX = 100_000
 """A partition has this limit until the upgrade is finalized. Version 0.2.0 has room for no more."""
 FREE_RUNS = 200
 """A group with fewer runs goes on while others have reached the limit."""
+_NO_PLACE = "The partition or its node has reached the limit for share groups; delete some that are no longer needed."
 
 NewQueue = Callable[[str, Progress, Owner], Queue]
 """Such a function makes the queue of a group, or a dead-letter index."""
@@ -38,6 +39,8 @@ class PartitionQueues:
         self.waiters = FetchWaiters()
         """These fetches wait for something other than new records."""
         self.queues = {group: new_queue(group, stored, self) for group, stored in partition.shares.groups.items()}
+        self.lacks_unused_groups = False
+        """`GroupExpiry` has found no group whose place a new one could get."""
         self._new_queue = new_queue
         self._has_dead = has_dead
         """This function is called with each queue that has dying jobs."""
@@ -53,7 +56,17 @@ class PartitionQueues:
     @property
     def is_full(self) -> bool:
         """No further group can begin."""
-        return len(self.queues) >= GROUPS_MAX or self.context.overfull
+        return self.free_places <= 0 or self.context.overfull
+
+    @property
+    def free_places(self) -> int:
+        return GROUPS_MAX - len(self.queues)
+
+    def refusal(self) -> KafkaError | None:
+        """Return the error for the members of a new group, unless it has a place or will get that of an unused group."""
+        can_get_place = not self.lacks_unused_groups and is_finalized(self.context.image(), RELEASE_0_7)
+        is_refused = self.context.overfull or (self.free_places <= 0 and not can_get_place)
+        return KafkaError(ErrorCode.POLICY_VIOLATION, _NO_PLACE) if is_refused else None
 
     def reset(self, group: str, offset: int, done: Callable[[ErrorCode], None]) -> None:
         """Let a group begin at `offset`. Raises KafkaError."""
@@ -62,7 +75,8 @@ class PartitionQueues:
     def store(self, group: str, progress: Progress, done: Callable[[ErrorCode], None]) -> None:
         """Give a group a position. It gets no job before the commit, or the next leader could choose a later start. Raises KafkaError."""
         if group not in self.queues and self.is_full:
-            raise KafkaError(ErrorCode.POLICY_VIOLATION, "The partition or its node has reached the limit for share groups; delete unused ones.")
+            self.context.shut_out.setdefault(self.partition.group_id, set()).add(group)
+            raise self.refusal() or KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, "The group waits for the place of an unused one; try again.")
         self._remove(group)
         queue = self.queues[group] = self._new_queue(group, progress, self)
         if progress.runs or progress.history:
@@ -76,6 +90,10 @@ class PartitionQueues:
         self.write(group, committed)
 
     def delete(self, group: str, done: Callable[[ErrorCode], None]) -> None:
+        if group in self.queues:
+            self.queues[group].report_dropped("cancelled", "the group is deleted or has given up the topic")
+        self.context.problems.forget(group)
+        self.lacks_unused_groups = False
         self._remove(group)
         self.write(group, done)
 
@@ -113,7 +131,10 @@ class PartitionQueues:
         return command
 
     def depose(self) -> None:
+        is_deleted = self.partition.topic_id in self.context.image().deleting
         for queue in self.queues.values():
+            if is_deleted:
+                queue.report_dropped("lost", "the topic is deleted")
             queue.close()
         self.queues = {}
         self.waiters.wake()

@@ -6,6 +6,7 @@ A queue holds its parts together, replicates the changes of its ledger, and ends
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -15,7 +16,7 @@ from broker.io.timer_wheel import Slot
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress
 from broker.partition.waiters import FetchWaiters
-from broker.shares.base.context import LOST, ShareContext
+from broker.shares.base.context import ShareContext
 from broker.shares.base.limits import TopicLimits
 from broker.shares.base.settings import ShareSettings
 from broker.shares.delivery.counts import JobCounts, count_jobs
@@ -31,6 +32,8 @@ from broker.shares.state.ledger import Ledger
 from broker.shares.state.stalls import StallTimer
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import RECLAIM_MS
+
+log = logging.getLogger("chronik_cluster")
 
 TICK_MS = 250
 """A queue with locks or windows checks them at this interval."""
@@ -208,10 +211,18 @@ class Queue:
         self.context.counts["lost"] += count
         text = "share group %r has lost unfinished records of %s-%d, %d so far: offsets below %d were deleted"
         facts = self.partition.topic, self.partition.index, self.ledger.totals.lost, below_offset
-        if self.context.settings(self.group).holds_retention:
-            self.context.warn(text, self.group, *facts)  # somebody has deleted them on purpose, as `celery purge` does
-        else:
-            self.context.report(LOST, text, self.group, *facts, count=count)
+        self.context.warn(text, self.group, *facts)
+        is_on_purpose = self.context.settings(self.group).holds_retention  # as by `celery purge`
+        if not is_on_purpose:
+            self.context.report_loss(self.group, self.partition, text % (self.group, *facts), count)
+
+    def report_dropped(self, event: str, reason: str) -> None:
+        """Count the unfinished jobs of a queue that is deleted. Its own counters go with it, so only the metrics and the log can show them."""
+        count = self.jobs().unfinished if self.has_members else 0
+        if count:
+            self.context.counts[event] += count
+            place = f"{self.partition.topic}-{self.partition.index}"
+            log.info("share group %r: %d unfinished jobs of %s are %s, because %s", self.group, count, place, event, reason)
 
     # Replication
 

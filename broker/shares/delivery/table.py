@@ -62,6 +62,7 @@ class QueueTable:
         if now_ms < self._next_ms:
             return
         self._next_ms = now_ms + SWEEP_MS
+        self._context.forget_deleted_queues(self._partitions)
         size = 0
         letter_runs = 0
         for partition in [one for one in self._partitions.values() if one.shares.groups]:

@@ -17,6 +17,7 @@ from broker.partition.shares import PackedProgress
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.peers import called_back
 from broker.shares.operators.positions import Positions
+from broker.shares.operators.remains import GroupRemains
 from broker.shares.reports.position import Position
 from broker.shares.reports.unread import has_unread_jobs
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -26,10 +27,11 @@ from wal.entry import GroupId
 class ShareAdministration:
     """Runs these changes on the group's coordinator. All methods raise KafkaError."""
 
-    def __init__(self, cluster: Cluster, positions: Positions, image: Callable[[], MetadataImage]) -> None:
+    def __init__(self, cluster: Cluster, positions: Positions, image: Callable[[], MetadataImage], remains: GroupRemains) -> None:
         self._cluster = cluster
         self._positions = positions
         self._image = image
+        self.remains = remains
 
     @asynccontextmanager
     async def _reserved(
@@ -48,6 +50,7 @@ class ShareAdministration:
         self, group_id: str, topics: Collection[TopicImage], partitions: Collection[GroupId], by_mirror: bool
     ) -> AsyncIterator[ShareGroup]:
         def prepare(group: ShareGroup) -> None:
+            group.note_use()
             group.add_topics(topics)
             for topic in topics:
                 group.note_resets(topic, [one.partition for one in topic.partitions if one.group_id in partitions], by_mirror)
@@ -85,9 +88,10 @@ class ShareAdministration:
             await self._cluster.run(group_id, lambda current: current.remove_topics(known))
             return known
 
-    async def delete_group(self, group_id: str) -> None:
-        async with self._reserved(group_id) as group:
+    async def delete_group(self, group_id: str, check: Callable[[ShareGroup], None] = ShareGroup.check_unused) -> None:
+        async with self._reserved(group_id, self.remains.is_named(group_id), check) as group:
             await self._clear(group_id, list(group.topics))
+            await self.remains.remove(group_id)
             await called_back(lambda done: self._cluster.coordinators.machine(group_id).delete_group(group_id, done, done))
 
     async def _clear(self, group_id: str, topic_ids: list[bytes]) -> None:

@@ -104,6 +104,7 @@ def _obstacle_of(queue: Queue) -> str:
         Obstacle.PAUSED: settings.pauses(partition.topic),
         Obstacle.DISK_FULL: context.node.journal_full(),
         Obstacle.DEAD_LETTER_TOPIC: queue.letters_fail and ledger.waiting.dead > 0,
+        Obstacle.DYING_JOBS: ledger.waiting.dead > 0 and queue.is_overfull(),
         Obstacle.LOCK_LIMIT: ledger.locked_records >= settings.locks_max,
         Obstacle.KEY_LIMIT: queue.scheduler.is_full(),
         Obstacle.RUN_LIMIT: needs_new_records and queue.intake.room() <= 0,

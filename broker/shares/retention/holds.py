@@ -50,6 +50,8 @@ class _Expired:
     examined: object = None
     """These were the inputs of the last decision that found nothing to delete."""
     next_ms: int = 0
+    ask_again_ms: int = 0
+    """From this time on, the cluster is asked whether `absent` still holds them."""
 
     def is_current(self, partition: Partition) -> bool:
         return self.term == partition.leader_epoch and self.config == partition.config
@@ -112,13 +114,21 @@ class RetentionHolds:
             expired = self._expired.get(group_id)
             if partition is None or expired is None or not expired.is_current(partition) or expired.offset <= partition.log_start_offset:
                 self._expired.pop(group_id, None)
-            elif holders := self._holder_texts(partition, expired):
+                continue
+            self._maybe_ask_again(partition, expired, now_ms)
+            if holders := self._holder_texts(partition, expired):
                 segments = partition.segments()
                 old = (one for one in segments if max(partition.local_start_offset, one.first_offset) < one.end_offset <= expired.offset)
                 disk_bytes = sum(one.size_bytes for one in old)
                 found.append(Held(partition.topic, disk_bytes + expired.tiered_bytes, disk_bytes, holders))
                 yield LOOK * len(segments)
         self.held = by_topic(found)
+
+    def _maybe_ask_again(self, partition: Partition, expired: _Expired, now_ms: int) -> None:
+        """The partition has no state of an absent holder, so it would not notice before the next check of retention that the group is deleted."""
+        if expired.absent and now_ms >= expired.ask_again_ms:
+            expired.ask_again_ms = now_ms + FRESH_MS
+            self._asking.maybe_start(partial(self._confirm, partition, drops_jobs=False), key=partition.group_id)
 
     def _unread(self, partitions: Iterable[Partition]) -> Iterator[Held]:
         """A topic that a sender has created gets its retention from its first handler. Until then, all of its records count."""

@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.client.records import JobRecords
-from chronik._jobs.client.requests import Targets, ask, ask_all, check_action, portions, send_action
+from chronik._jobs.client.requests import Targets, ask, ask_all, check_action, send_action
 from chronik._jobs.client.resending import Resender, Resent, originals
 from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, fill_page, hiding, joined
 from chronik._jobs.dead_letters import COUNT_HEADER, Origin, has_content, origin_of, reason_of, unmarked
-from chronik._jobs.queries import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception
+from chronik._jobs.queries import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception, portions
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError, UnsupportedApiError, ignoring
 from chronik._kafka.client.partitions import TopicPartition

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from chronik._jobs.queries import ACTION_RECORDS_MAX, ActionResult, JobAction, JobAnswer, JobQuery, LetterAction
+from chronik._jobs.queries import ACTION_RECORDS_MAX, ActionResult, JobAction, JobAnswer, JobQuery, LetterAction, portions
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import UnsupportedApiError, check
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
@@ -77,21 +77,3 @@ def _send_portion(client: Client, group: str, action: JobAction | LetterAction, 
         return ActionResult(result.changed_jobs, result.running_jobs)
 
     return client.retry(attempt)
-
-
-def portions(offsets: Iterable[range], size: int) -> Iterator[list[range]]:
-    """Divide the offsets into portions of at most `size`."""
-    part: list[range] = []
-    room = size
-    for span in offsets:
-        rest = span
-        while len(rest) >= room:
-            yield [*part, rest[:room]]
-            rest = rest[room:]
-            part = []
-            room = size
-        if rest:
-            part.append(rest)
-            room -= len(rest)
-    if part:
-        yield part

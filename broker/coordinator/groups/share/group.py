@@ -18,6 +18,7 @@ from broker.coordinator.groups.share.rate_limiter import RateLimiter
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
 from broker.metadata.image import TopicImage
+from broker.metadata.levels import RELEASE_0_7, is_finalized
 from broker.settings import int_setting
 from broker.settings.groups import GroupSettings
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -28,6 +29,8 @@ _SUBSCRIPTION, _EPOCH, _ASSIGNMENT, _TOPICS = 10, 11, 14, 15
 """Kafka's record types."""
 _RESET_TAG = 10_000
 """Our field of a topic in `_TOPICS`, far from those that Kafka may add."""
+_USED_TAG = 10_000
+"""Our field of `_EPOCH`."""
 
 
 class Heartbeat(NamedTuple):
@@ -71,6 +74,8 @@ class ShareGroup(ManagedGroup):
         self.topics: dict[bytes, tuple[str, int]] = {}
         self.reset_here: dict[bytes, frozenset[int]] = {}
         self.reserved = False
+        self.used_ms = 0
+        """A member has last joined or left, or an operator has set offsets, at this wall time. It is 0 if an earlier release has stored the group."""
         self._memory_bytes = 0
         self._subscribers: dict[str, list[str]] = {}  # sorted member ids by topic
         self._rate_limiters: dict[str, RateLimiter] = {}
@@ -83,7 +88,7 @@ class ShareGroup(ManagedGroup):
                 self._subscribe(member_id, Subscription.decode(value))
                 self._extend_session(member_id)
             elif record_type == _EPOCH:
-                self.epoch = value.int32()
+                self._load_epoch(value)
             elif record_type == _TOPICS:
                 self._load_topics(value)
             elif member_id in self.members:
@@ -195,11 +200,25 @@ class ShareGroup(ManagedGroup):
 
     def _next_epoch(self) -> None:
         self.epoch += 1
+        self.note_use()
+
+    def note_use(self) -> None:
+        """Store the epoch with the present time, from which an empty group begins to expire."""
+        if is_finalized(self.surroundings.image(), RELEASE_0_7):
+            self.used_ms = self.surroundings.wall_time_ms()
+        used = Writer()
+        used.int64(self.used_ms)
         value = Writer()
         value.int32(self.epoch)
         value.int64(0)  # Kafka's hash of the topics
-        value.tags()
+        value.tags({_USED_TAG: used} if self.used_ms else None)
         self.write(_EPOCH, None, value)
+
+    def _load_epoch(self, value: Reader) -> None:
+        self.epoch = value.int32()
+        value.int64()
+        used = value.tags().get(_USED_TAG)
+        self.used_ms = 0 if used is None else Reader(used, flexible=True).int64()
 
     # Topics and offsets
 

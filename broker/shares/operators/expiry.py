@@ -1,0 +1,171 @@
+"""Deletes the share groups that nobody uses and that hold nothing: after `offsets.retention.minutes`, or earlier if a new group needs their place.
+
+The coordinator decides, because only it knows the members. A group that holds retention never expires.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+
+from broker.coordinator.groups.config import GroupConfig
+from broker.coordinator.groups.share.group import ShareGroup
+from broker.io.tasks import OneAtATime
+from broker.metadata.levels import RELEASE_0_7, is_finalized
+from broker.metadata.operations.controller import sleep
+from broker.settings import int_setting
+from broker.shares.base.cluster import Cluster
+from broker.shares.base.context import ShareContext
+from broker.shares.base.peers import PeerCall
+from broker.shares.delivery.partition_queues import PartitionQueues
+from broker.shares.delivery.table import QueueTable
+from broker.shares.operators.administration import ShareAdministration
+from broker.shares.operators.positions import Positions
+from chronik._kafka.errors import ErrorCode, KafkaError
+from wal.entry import GroupId
+
+log = logging.getLogger("chronik_cluster")
+
+UNUSED_MS_MIN = 10_000
+"""A group gives up its place only after so long without members, so that a restart of its consumers does not cost it."""
+VAIN_PAUSE_MS = 5_000
+"""This pause follows a search that has examined unused groups, and found that all hold something."""
+
+
+class GroupExpiry:
+    """Runs as a job of `Housekeeping`, both on coordinators and on the leaders of partitions."""
+
+    def __init__(
+        self,
+        context: ShareContext,
+        cluster: Cluster,
+        table: QueueTable,
+        positions: Positions,
+        administration: ShareAdministration,
+        count_letters: Callable[[str], Awaitable[int]],
+    ) -> None:
+        self._context = context
+        self._cluster = cluster
+        self._table = table
+        self._positions = positions
+        self._administration = administration
+        self._count_letters = count_letters
+        self._next_check_ms = 0
+        self._checking = OneAtATime(cluster.tasks.spawn)
+        self._making_room = OneAtATime(cluster.tasks.spawn)
+        self._unused = PeerCall(cluster.peers, "share.unused", list[str], dict[str, int], self._serve_unused)
+        self._expire = PeerCall(cluster.peers, "share.expire", tuple[str, int], bool, self._serve_expire)
+
+    def run(self, passed_ms: Callable[[], int], now_ms: int) -> None:
+        """`passed_ms` returns the cluster's time."""
+        context = self._context
+        if not is_finalized(context.image(), RELEASE_0_7):
+            context.shut_out.clear()
+            return
+        if context.shut_out:
+            self._making_room.maybe_start(self._make_room)
+        if now_ms >= self._next_check_ms:
+            self._next_check_ms = now_ms + int_setting(context.broker_settings, "offsets.retention.check.interval.ms")
+            self._checking.maybe_start(partial(self._check_all, passed_ms()))
+
+    # On the leader of a partition that has no room
+
+    async def _make_room(self) -> None:
+        """One partition follows the other, because the same groups usually fill all of a topic."""
+        shut_out = self._context.shut_out
+        for partition_id in list(shut_out):
+            await self._maybe_make_room(partition_id, shut_out.pop(partition_id, set()))
+
+    async def _maybe_make_room(self, partition_id: GroupId, newcomers: set[str]) -> None:
+        with suppress(KafkaError):  # the newcomers ask again, and health shows that they wait
+            queues = self._table.get(partition_id)
+            unused = await self._find_unused(queues)
+            for group in sorted(unused, key=unused.__getitem__):
+                is_recent = self._context.wall_time_ms() - unused[group] < UNUSED_MS_MIN
+                if is_recent or queues.free_places >= len(newcomers - queues.queues.keys()):
+                    queues.lacks_unused_groups = False
+                    return
+                await self._expire.ask(self._cluster.coordinator_of(group, self._context.image()), (group, unused[group]))
+            queues.lacks_unused_groups = queues.free_places <= 0
+            if queues.lacks_unused_groups and unused:
+                await sleep(self._context.clock, VAIN_PAUSE_MS)
+
+    async def _find_unused(self, queues: PartitionQueues) -> dict[str, int]:
+        by_node: dict[int, list[str]] = {}
+        for group, queue in queues.queues.items():
+            if queue.has_members:
+                by_node.setdefault(self._cluster.coordinator_of(group, self._context.image()), []).append(group)
+        unused: dict[str, int] = {}
+        for node, groups in by_node.items():
+            unused |= await self._unused.ask(node, groups)
+        return unused
+
+    # On the coordinator
+
+    async def _serve_unused(self, names: Sequence[str]) -> dict[str, int]:
+        """Return since when each group is unused, except those that are kept in any case."""
+        groups = filter(None, map(self._cluster.find_group, names))
+        return {group.group_id: group.used_ms for group in groups if group.is_empty() and not self._is_kept(group)}
+
+    async def _serve_expire(self, question: tuple[str, int]) -> bool:
+        name, used_ms = question
+        return await self._maybe_delete(name, used_ms, "a new group needs its place in a partition")
+
+    async def _check_all(self, passed_ms: int) -> None:
+        machines = self._cluster.coordinators.leading()
+        groups = [group for machine in machines for group in machine.managed.groups.values() if isinstance(group, ShareGroup)]
+        for group in groups:
+            with suppress(KafkaError):  # the next check tries again
+                await self._check(group, passed_ms)
+            await sleep(self._context.clock, 0)
+
+    async def _check(self, group: ShareGroup, passed_ms: int) -> None:
+        """A kept group counts as used now and then. So half of the time is left after its hold ends, or its topic is promoted."""
+        if not group.is_empty():
+            return
+        config = GroupConfig().with_retention_of(self._context.broker_settings)
+        unused_ms = passed_ms - config.pause.age_begins_ms(group.used_ms)
+        is_due = 2 * unused_ms >= config.retention_ms
+        if not group.used_ms or (is_due and self._is_kept(group)):
+            await self._cluster.run(group.group_id, ShareGroup.note_use)
+        elif unused_ms >= config.retention_ms:
+            await self._maybe_delete(group.group_id, group.used_ms, "it has had no member for offsets.retention.minutes")
+
+    async def _maybe_delete(self, name: str, used_ms: int, reason: str) -> bool:
+        """Delete a group that was last used at this time, unless it holds something."""
+
+        def check_expired(current: ShareGroup) -> None:
+            current.check_unused()
+            if current.used_ms != used_ms or self._is_kept(current) or self._administration.remains.is_named(name):
+                raise KafkaError(ErrorCode.NON_EMPTY_GROUP, "The group is in use again.")
+
+        await self._cluster.sync_metadata()  # it may just have got a hold
+        group = self._cluster.find_group(name)
+        if group is None or await self._has_pending_jobs(group):
+            return False
+        try:
+            await self._administration.delete_group(name, check_expired)
+        except KafkaError as error:
+            if error.code != ErrorCode.NON_EMPTY_GROUP:
+                raise
+            return False
+        log.info("share group %r has expired, because %s", name, reason)
+        return True
+
+    def _is_kept(self, group: ShareGroup) -> bool:
+        """Return whether an operator or a mirror has made the group wait for its members."""
+        settings = self._context.settings(group.group_id)
+        if settings.holds_retention:
+            return True
+        return any(settings.pauses(topic.name) or topic.origin is not None for topic in group.existing_topics())
+
+    async def _has_pending_jobs(self, group: ShareGroup) -> bool:
+        """Return whether it has jobs that wait for their time or for an operator, or whether that is unknown. Due jobs only lack a member."""
+        partitions = [partition.group_id for topic in group.existing_topics() for partition in topic.partitions]
+        for position in (await self._positions.read(group.group_id, partitions)).values():
+            jobs = position.jobs
+            if jobs is None or jobs.delayed or jobs.dying or jobs.locked:
+                return True
+        return await self._count_letters(group.group_id) > 0
