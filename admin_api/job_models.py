@@ -22,7 +22,7 @@ class JobScope(Request):
 
 class JobFilter(JobScope):
     state: State | None = None
-    key: str | None = Field(None, description="The whole key, or the id of a Celery task.")
+    key: str | None = Field(None, description="The whole key, or the id of a task.")
     exception: Name | None = Field(None, description="The type of the last exception.")
     partition: int | None = Field(None, ge=0, lt=1 << 31)
     offset: int | None = Field(None, ge=0, lt=1 << 62, description="With topic and partition: one job.")
@@ -49,7 +49,7 @@ class JobPlan(Request):
 
 @dataclass(frozen=True, kw_only=True)
 class Job(JobFacts):
-    """A job with its record. Data that is not UTF-8 is in base64; if it names a schema, it is also decoded. `task`: of Celery."""
+    """A job with its record. Data that is not UTF-8 is in base64; if it names a schema, it is also decoded. `task`: of Celery or Django."""
 
     timestamp: int
     headers: list[dict[str, str | None]]

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "python.md"
-MODULES = ("chronik", "chronik.testing", "chronik.taskiq", "chronik.celery")
+MODULES = ("chronik", "chronik.testing", "chronik.django", "chronik.taskiq", "chronik.celery")
 WITHOUT_MEMBERS = ("Transport", "Running", "Records", "Fault")
 """Users do not make them, so their constructors are left out. Only Celery calls the methods of the first."""
 FIRST = ("Topic", "Record", "running", "Running", "Records", "Retry", "Reject", "TopicError", "SendError", "InvalidValueError", "sql", "read_topic")
@@ -21,7 +21,8 @@ WIDTH = 110
 HEAD = """# Python
 
 These are all public names. Modules and names that begin with `_` may change in any release. The guides explain
-[topics and handlers](../guides/python.md), [SQL](../guides/sql.md), [tests](../guides/testing.md) and [Celery](../guides/celery.md).
+[topics and handlers](../guides/python.md), [SQL](../guides/sql.md), [tests](../guides/testing.md),
+[Django](../guides/django.md) and [Celery](../guides/celery.md).
 
 <!-- `make generate` writes this page from the docstrings. -->"""
 

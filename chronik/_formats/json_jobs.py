@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
-from chronik._formats.celery_tasks import task_of
 from chronik._formats.json_records import to_json
+from chronik._formats.tasks import task_of
 from chronik._jobs.reports import JobFacts
 from chronik._kafka.records.reader import Record
 

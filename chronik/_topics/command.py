@@ -88,13 +88,16 @@ def _load(targets: list[str]) -> list[Handler]:
         path, _, function = target.partition(":")
         name = os.path.normpath(path).removesuffix(".py").replace(os.sep, ".")
         module = _import(name, path)
+        if name == "chronik.django":  # it declares the handlers of its queues only on request
+            functions += module.handlers(function) if function else module.handlers()
+            continue
         if function and not hasattr(module, function):
             raise TopicError(f"module {name} has no {function}")
         functions += [getattr(module, function)] if function else [one.function for one in declared]
     return handlers_of(functions)
 
 
-def _import(name: str, path: str) -> object:
+def _import(name: str, path: str) -> Any:
     missing = TopicError(f"there is no module {path} in {os.getcwd()}, and none is installed; name it as you would import it")
     if not name or name.startswith("."):
         raise missing

@@ -360,7 +360,7 @@ class Cluster:
         Returns the exceptions of all failed attempts. Raises AssertionError if values are left after `timeout` seconds.
 
         Args:
-            handlers: by default, all that are declared in this process.
+            handlers: by default, all that are declared in this process, and those of Django's tasks.
             check: if a value becomes a dead letter, raise the exception that caused it.
             due_within: also run the values whose delay or backoff ends within this time from now, in seconds or as a timedelta.
                 Those that handlers send with a delay during the run stay for the next.

@@ -127,6 +127,10 @@ def run_on_own_loop(run: Coroutine[Any, Any, list[BaseException]]) -> list[BaseE
 
 async def run_handlers(functions: Sequence[object], check: bool, timeout_s: float, due_within_s: float) -> list[BaseException]:
     """See `Cluster.run`."""
+    if not functions and "chronik._django.backend" in sys.modules:
+        from chronik._django import queues
+
+        queues.declare(queues.configured_queues())
     failures: list[Decision] = []
     workers = [(_TestScheduleWorker if one in rules else _TestWorker)(one, failures, due_within_s) for one in handlers_of(functions)]
     with attempts.in_test():

@@ -46,7 +46,7 @@ def jobs(
     delayed: Annotated[bool, typer.Option("--delayed", help="Jobs that were sent for later.")] = False,
     waiting: Annotated[bool, typer.Option("--waiting", help="Jobs that wait for a worker, or for their key.")] = False,
     dead: Annotated[bool, typer.Option("--dead", help="Jobs that are given up, and neither resent nor discarded.")] = False,
-    key: Annotated[list[str] | None, typer.Option("--key", help="Only this key, or this id of a Celery task.")] = None,
+    key: Annotated[list[str] | None, typer.Option("--key", help="Only this key, or this id of a task.")] = None,
     topic: Topic = None,
     exception: Annotated[list[str] | None, typer.Option("--exception", help="Only jobs whose last exception has this type.")] = None,
     limit: Annotated[int | None, typer.Option("--limit", help="List at most so many.", min=1, show_default=str(ROWS))] = None,

@@ -60,7 +60,7 @@ def test_the_wheel_has_only_modules_that_the_product_imports(wheel):
     graph = grimp.build_graph("chronik", *PACKAGES, cache_dir=None)
     loaded_by_name = {*graph.find_children("broker.handlers"), *graph.find_children("cli.standins"), protobuf.RAFT, protobuf.CLUSTER}
     starts = {"chronik.__main__", "chronik.ctl", "chronik._command.__main__", "chronik.celery", "chronik.taskiq", "chronik.pytest_plugin"}
-    starts |= loaded_by_name
+    starts |= {"chronik.django", *loaded_by_name}
     used = starts.union(*map(graph.find_upstream_modules, starts))
     with zipfile.ZipFile(wheel) as archive:
         files = [name for name in archive.namelist() if name.endswith(".py") and not name.endswith("__init__.py")]

@@ -15,8 +15,8 @@ from fastapi.responses import StreamingResponse
 from pydantic import BaseModel, Field
 
 from chronik._formats import exact_json
-from chronik._formats.celery_tasks import task_of
 from chronik._formats.json_records import to_json
+from chronik._formats.tasks import task_of
 from chronik._jobs.client.letters import state_of
 from chronik._jobs.client.unfinished import Place
 from chronik._jobs.dead_letters import MESSAGE_HEADER, RESENT_FOR, origin_of, resent, unmarked

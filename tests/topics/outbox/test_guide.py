@@ -20,7 +20,8 @@ from tests.topics.support import CHRONIK, PATIENCE_S, environment, started
 
 pytestmark = pytest.mark.slow
 DOCS = Path(__file__).parents[3] / "docs"
-PAGE = "".join((DOCS / name).read_text() for name in ("guides/outbox.md", "guides/handling-once.md", "operations/outbox-relay.md"))
+OF_DJANGO = (DOCS / "guides/django.md").read_text().partition("## Send inside a transaction")[2]
+PAGE = OF_DJANGO + "".join((DOCS / name).read_text() for name in ("guides/outbox.md", "guides/handling-once.md", "operations/outbox-relay.md"))
 PROJECT = {
     "shop/__init__.py": "",
     "shop/models.py": "from django.db import models\nclass Order(models.Model):\n    drink = models.TextField()\n",

@@ -1,0 +1,69 @@
+"""Chooses between `django.tasks` and its backport `django_tasks`, and makes the objects of the one that is chosen.
+
+A library can install the backport beside Django 6. So the project's settings decide, and not which import works.
+Either's decorator takes the class of its tasks from the backend, so the tasks of both run.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import traceback
+from datetime import datetime
+from importlib import import_module
+from importlib.util import find_spec
+from types import ModuleType
+from typing import Any
+
+import django
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+
+_BACKPORT = "django_tasks"
+
+
+def _chosen() -> ModuleType:
+    lists_backport = any(app.partition(".")[0] == _BACKPORT for app in settings.INSTALLED_APPS)
+    if django.VERSION >= (6, 0) and not lists_backport:
+        return import_module("django.tasks")
+    backport = import_module(_BACKPORT) if find_spec(_BACKPORT) else None
+    if backport is None or tuple(map(int, backport.__version__.split(".")[:2])) < (0, 12):
+        raise ImproperlyConfigured("chronik.django needs the tasks of Django 6, or their backport; run: pip install 'django-tasks>=0.12'")
+    return backport
+
+
+tasks = _chosen()
+base = import_module(f"{tasks.__name__}.base")
+signals = import_module(f"{tasks.__name__}.signals")
+_exceptions = import_module(f"{tasks.__name__}.exceptions")
+
+BaseTaskBackend: Any = import_module(f"{tasks.__name__}.backends.base").BaseTaskBackend
+InvalidTask: type[Exception] = _exceptions.InvalidTaskError if tasks.__name__ == _BACKPORT else _exceptions.InvalidTask
+Status = base.TaskResultStatus
+
+
+def new_result(task: Any, id: str, enqueued_at: datetime, args: object, kwargs: object) -> Any:
+    """Return the TaskResult of a task that has not begun. Raises TypeError or ValueError for arguments that Django does not allow."""
+    return base.TaskResult(
+        task=task,
+        id=id,
+        status=Status.READY,
+        enqueued_at=enqueued_at,
+        started_at=None,
+        finished_at=None,
+        last_attempted_at=None,
+        args=args,
+        kwargs=kwargs,
+        backend=task.backend,
+        errors=[],
+        worker_ids=[],
+    )
+
+
+def after_error(result: Any, error: BaseException, is_final: bool) -> Any:
+    """Return the result with this error. A task that will run again is ready, and has not finished."""
+    kind = type(error)
+    entry = base.TaskError(exception_class_path=f"{kind.__module__}.{kind.__qualname__}", traceback="".join(traceback.format_exception(error)))
+    if is_final:
+        return dataclasses.replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=[entry])
+    return dataclasses.replace(result, status=Status.READY, errors=[entry])

@@ -1,0 +1,267 @@
+"""Tests that need Django's settings. `test_django_tasks.py` runs them."""
+
+import random
+import sys
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.core.exceptions import ImproperlyConfigured
+from django.db import transaction
+from django.utils.safestring import mark_safe
+from shop import tasks
+
+import chronik
+import chronik.django
+from chronik._django import api, queues
+from chronik._topics.handlers import handlers_of
+
+pytestmark = pytest.mark.django_db(transaction=True, databases="__all__")
+RAW = chronik.Topic("django.default", dict)
+
+
+class RollbackError(Exception):
+    pass
+
+
+@pytest.fixture(autouse=True)
+def _no_calls():
+    tasks.calls.clear()
+
+
+@pytest.fixture
+def events():
+    """Each signal, with the status of its result."""
+    found = []
+    names = {getattr(api.signals, f"task_{name}"): name for name in ("enqueued", "started", "finished")}
+
+    def receive(sender, signal, task_result, **_):
+        assert sender is chronik.django.Backend
+        found.append(f"{names[signal]} {task_result.status}")
+
+    for signal in names:
+        signal.connect(receive)
+    yield found
+    for signal in names:
+        signal.disconnect(receive)
+
+
+def configure(settings, **options):
+    settings.TASKS = {"default": settings.TASKS["default"] | {"OPTIONS": options}}
+
+
+def test_a_task_gets_its_arguments_as_they_were_at_enqueue(kafka, events):
+    items = [1]
+    with transaction.atomic():
+        tasks.note.enqueue(items, mark_safe("<p>"), size=(2**70, None))
+        items.append(2)
+        assert (kafka.sent(RAW), events) == ([], [])
+    kafka.run()
+    assert tasks.calls == [(([1], "<p>"), {"size": [2**70, None]})]
+    assert events == ["enqueued READY", "started RUNNING", "finished SUCCESSFUL"]
+
+
+def random_block(chance, aliases, numbers, depth=0):
+    """Enqueue tasks in nested blocks. Returns the numbers of those that no rollback has undone."""
+    alive = []
+    for _ in range(chance.randint(1, 3)):
+        if depth == 3 or chance.random() < 0.4:
+            number = next(numbers)
+            tasks.note.enqueue(number)
+            alive.append(number)
+            continue
+        alias = chance.choice(aliases)
+        rolls_back = chance.random() < 0.3
+        with suppress(RollbackError), transaction.atomic(using=alias):
+            inner = random_block(chance, aliases, numbers, depth + 1)
+            if rolls_back:
+                raise RollbackError
+            alive += inner
+    return alive
+
+
+@pytest.mark.parametrize("outbox", [None, "default"])
+def test_exactly_the_tasks_of_committed_blocks_run(kafka, settings, events, outbox):
+    configure(settings, outbox=outbox)
+    chronik.create_outbox("default")
+    numbers = iter(range(100_000))
+    aliases = [outbox] if outbox else ["default", "other"]
+    expected = [number for seed in range(15) for number in random_block(random.Random(seed), aliases, numbers)]
+    assert 30 < len(expected) < next(numbers)
+    assert len(events) == len(expected)
+    if outbox:
+        assert kafka.sent(RAW) == []
+        kafka.relay("default")
+    kafka.run()
+    assert sorted(args[0] for args, _ in tasks.calls) == expected
+
+
+def test_a_task_waits_for_the_outer_database(kafka):
+    with transaction.atomic(using="other"):
+        with transaction.atomic():
+            tasks.note.enqueue()
+        assert kafka.sent(RAW) == []
+    assert len(kafka.sent(RAW)) == 1
+
+
+def test_a_manual_transaction_needs_the_outbox(kafka):
+    transaction.set_autocommit(False)
+    try:
+        with pytest.raises(transaction.TransactionManagementError):
+            tasks.note.enqueue()
+    finally:
+        transaction.set_autocommit(True)
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_run_after(kafka, settings, use_tz):
+    settings.USE_TZ = use_tz
+    due = datetime.now(UTC if use_tz else None) + timedelta(hours=1)
+    result = tasks.mail.using(run_after=due, queue_name="default").enqueue(0)
+    kafka.run()
+    assert tasks.calls == []
+    kafka.run(due_within=3700)
+    ((_, seen),) = tasks.calls
+    assert (seen.id, seen.task.queue_name, seen.args) == (result.id, "default", [0])
+    assert abs(seen.task.run_after.timestamp() - due.timestamp()) < 0.01
+    assert seen.started_at - seen.enqueued_at < timedelta(minutes=30)
+
+
+def test_a_queue_has_its_own_attempts_and_handler(kafka, events):
+    tasks.mail.enqueue(2)
+    tasks.note.enqueue()
+    assert len(kafka.run(*chronik.django.handlers("mail"))) == 2
+    assert [attempt for attempt, _ in tasks.calls] == [1, 2, 3]
+    assert [one for one in events if "finished" in one] == ["finished READY", "finished READY", "finished SUCCESSFUL"]
+    (handler,) = handlers_of(chronik.django.handlers("mail"))
+    assert (handler.name, handler.group.name, handler.group.limits.rate, handler.timeout_s) == ("chronik.django:mail", "django.mail", "100/s", 600)
+
+
+@pytest.mark.parametrize(
+    ("queue", "how", "ends"),
+    [
+        ("default", "raise", ["FAILED"]),
+        ("mail", "raise", ["READY", "READY", "FAILED"]),
+        ("mail", "reject", ["FAILED"]),
+        ("default", "retry", ["READY"]),
+    ],
+)
+def test_only_a_task_that_is_given_up_has_failed(kafka, events, queue, how, ends):
+    tasks.mail.using(queue_name=queue).enqueue(9, how)
+    kafka.run(check=False)
+    assert [one.split()[1] for one in events if "finished" in one] == ends
+    if "FAILED" in ends:
+        assert len(kafka.records(f"dlq.django.{queue}", 1)) == 1
+
+
+def test_a_receiver_that_raises_does_not_fail_the_task(kafka):
+    def receive(**_):
+        raise ValueError
+
+    api.signals.task_finished.connect(receive)
+    try:
+        tasks.note.enqueue()
+        assert kafka.run() == []
+    finally:
+        api.signals.task_finished.disconnect(receive)
+
+
+def test_a_coroutine_is_enqueued_runs_queries_and_is_cancelled_at_its_timeout(kafka, settings):
+    configure(settings, queues={"mail": {"timeout": 0.2}})
+    async_to_sync(tasks.query.aenqueue)(7)
+    tasks.hang.enqueue()
+    (error,) = kafka.run(check=False)
+    assert isinstance(error, TimeoutError)
+    assert tasks.calls == [(1, 7)]
+
+
+@pytest.mark.parametrize(
+    ("enqueue", "error", "text"),
+    [
+        (lambda: tasks.note.enqueue(object()), TypeError, "Unsupported type"),
+        (lambda: tasks.note.enqueue(float("nan")), ValueError, "Out of range"),
+        (lambda: tasks.note.enqueue("\ud800"), ValueError, "surrogate"),
+        (lambda: tasks.mail.enqueue(), api.InvalidTask, "missing a required argument: 'failures'"),
+        (lambda: tasks.under_another_name.enqueue(), api.InvalidTask, "shop.tasks.plain is not a task"),
+        (lambda: tasks.note.using(priority=1), api.InvalidTask, "priority"),
+        (lambda: tasks.note.get_result("1"), NotImplementedError, "results"),
+    ],
+)
+def test_a_mistake_is_raised_before_the_commit(enqueue, error, text):
+    with transaction.atomic(), pytest.raises(error, match=text):
+        enqueue()
+
+
+def test_a_record_runs_nothing_but_a_task(kafka, monkeypatch, tmp_path):
+    monkeypatch.setattr(queues, "ROLLOUT_S", 0)
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "stranger.py").touch()
+    names = ["shop.tasks.plain", "shop.tasks.note.func", "shop.absent.note", "stranger.run", "shop.__main__.run", "..note", "note", ""]
+    RAW.send_many({"task": name, "args": [], "kwargs": {}} for name in names)
+    errors = kafka.run(check=False)
+    assert [type(error).__name__ for error in errors] == ["UnknownTaskError"] * len(names)
+    assert tasks.calls == []
+    assert "stranger" not in sys.modules
+
+
+def test_a_task_of_a_newer_version_waits_for_it(kafka, monkeypatch, caplog):
+    RAW.send({"task": "shop.tasks.newer", "args": [1], "kwargs": {}})
+    RAW.send({"task": "shop.tasks.query", "args": [2], "kwargs": {"added": 3}})
+    assert [type(error) for error in kafka.run()] == [chronik.Retry] * 2
+    assert "left to a newer version: shop.tasks.newer is not a task" in caplog.text
+    monkeypatch.setattr(tasks, "newer", tasks.note, raising=False)
+    monkeypatch.setattr(tasks, "query", tasks.note)
+    assert kafka.run() == []
+    assert sorted(tasks.calls) == [((1,), {}), ((2,), {"added": 3})]
+
+
+def test_an_outage_at_the_commit_is_reported_for_each_task_and_waited_for_once(kafka, settings, events, caplog, monkeypatch):
+    tasks.note.enqueue()
+    configure(settings, send_timeout=3)
+    events.clear()
+    sends = []
+    send = chronik.Topic.send
+    monkeypatch.setattr(chronik.Topic, "send", lambda *args, **kwargs: (sends.append(1), send(*args, **kwargs)))
+    kafka.fail("Produce", "NOT_ENOUGH_REPLICAS")
+    with transaction.atomic():
+        results = [tasks.note.enqueue(number) for number in range(3)]
+        transaction.on_commit(lambda: events.append("other callback"))
+    assert len(sends) == 1
+    assert events == ["finished FAILED"] * 3 + ["other callback"]
+    assert all(f"shop.tasks.note with the id {result.id}" in caplog.text for result in results)
+    with pytest.raises(chronik.SendError):
+        tasks.note.enqueue()
+    kafka.end_faults()
+    configure(settings)
+    with transaction.atomic():
+        tasks.note.enqueue("x" * 2_000_000)
+        tasks.note.enqueue()
+    assert events[-2:] == ["finished FAILED", "enqueued READY"]
+
+
+def test_two_backends_have_their_own_topics(kafka, settings):
+    settings.TASKS = settings.TASKS | {"second": {"BACKEND": "chronik.django.Backend"}}
+    tasks.mail.using(queue_name="default", backend="second").enqueue(0)
+    kafka.run()
+    assert [result.backend for _, result in tasks.calls] == ["second"]
+    assert len(kafka.records("django-second.default", 1)) == 1
+
+
+@pytest.mark.parametrize(
+    ("entry", "text"),
+    [
+        ({"QUEUES": []}, "QUEUES is empty"),
+        ({"QUEUES": ["a b"]}, "is not the name of a topic"),
+        ({"OPTIONS": {"ATTEMPTS": 2}}, "unknown key 'ATTEMPTS'; use attempts"),
+        ({"OPTIONS": {"attempts": 0}}, "attempts is 0"),
+        ({"OPTIONS": {"rate": "fast"}}, "rate"),
+        ({"OPTIONS": {"outbox": True}}, "alias of a database"),
+        ({"OPTIONS": {"queues": ["default"]}}, "must be a dict"),
+        ({"OPTIONS": {"queues": {"mial": {}}}}, "unknown key 'mial'"),
+        ({"OPTIONS": {"queues": {"default": {"outbox": "default"}}}}, "queue default has the unknown key 'outbox'"),
+    ],
+)
+def test_a_wrong_setting_is_named(entry, text):
+    with pytest.raises(ImproperlyConfigured, match=rf"TASKS\['default'\]: .*{text}"):
+        chronik.django.Backend("default", entry)
