@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from random import SystemRandom
-from typing import Any, Protocol, TypeVar, overload
+from types import UnionType
+from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin, overload
 
 from chronik._topics.errors import TopicError
 from chronik._topics.link import Destination
@@ -15,11 +17,14 @@ from chronik._topics.provisioning import GroupPlan
 from chronik._topics.record import Record
 from chronik._topics.values import Values
 
+log = logging.getLogger("chronik")
 BACKOFF_S_MAX = 900.0
 JITTER = 1.25
 """A wait is up to so many times its nominal length, so that values which have failed together do not return together."""
 DOUBLINGS_MAX = 64
 ATTEMPTS_MAX = 4000
+RECORD_NAMES = ("record", "rec", "r", "message", "msg", "m", "metadata", "meta", "info", "context", "ctx", "job", "delivery")
+"""A second parameter without an annotation is taken to expect the record if its name ends with one of these words."""
 Function = Callable[..., object]
 Result = TypeVar("Result")
 T = TypeVar("T")
@@ -100,6 +105,42 @@ def _wraps_one_with_record(function: Function, signature: inspect.Signature) -> 
     passes_all_on = any(one.kind is one.VAR_POSITIONAL for one in signature.parameters.values())
     wrapped = getattr(function, "__wrapped__", None)
     return passes_all_on and wrapped is not None and takes_record(wrapped)
+
+
+def warn_of_second_argument(function: Function) -> None:
+    """Warn if a function that gets the record seems to expect a second value, as the tasks of other queues do."""
+    signature = inspect.signature(function, follow_wrapped=False)
+    if _wraps_one_with_record(function, signature):
+        warn_of_second_argument(function.__wrapped__)  # type: ignore[attr-defined]
+        return
+    second = list(signature.parameters.values())[1:2]
+    if second and not _expects_record(second[0], getattr(inspect.unwrap(function), "__globals__", {})):
+        advice = "Send several arguments as one value, such as a dataclass. If you mean the record, annotate it as chronik.Record"
+        log.warning("Handler %s will get a chronik.Record for its second parameter, `%s`. %s", name_of(function), second[0], advice)
+
+
+def _expects_record(parameter: inspect.Parameter, names: dict[str, Any]) -> bool:
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return True
+    if parameter.annotation is parameter.empty:
+        return parameter.name.startswith("_") or parameter.name.rpartition("_")[2] in RECORD_NAMES
+    return _admits_record(parameter.annotation, names)
+
+
+def _admits_record(annotation: object, names: dict[str, Any]) -> bool:
+    """An annotation that cannot be judged, such as a protocol or a name that is only imported for type checkers, does."""
+    if isinstance(annotation, str):
+        try:
+            annotation = eval(annotation, dict(names))  # as `typing.get_type_hints` does, which needs all of them to resolve
+        except Exception:  # noqa: BLE001 - it is the application's code
+            return True
+    origin = get_origin(annotation) or annotation
+    if origin in (Union, UnionType):
+        return any(_admits_record(one, names) for one in get_args(annotation))
+    if origin is Annotated:
+        return _admits_record(get_args(annotation)[0], names)
+    is_plain_class = isinstance(origin, type) and origin is not Any and Protocol not in origin.__bases__
+    return not is_plain_class or origin in (Record, object)
 
 
 def handlers_of(functions: Iterable[Any]) -> list[Handler]:

@@ -237,6 +237,8 @@ class Topic(Generic[T]):
 
         def declare(function: Function) -> Function:
             takes_record = handlers.takes_record(function)
+            if takes_record:
+                handlers.warn_of_second_argument(function)
             handlers.declared.append(
                 Handler(function, takes_record, self.name, self._values, self._destination, plan, concurrency, backoff_s, backoff_s_max, timeout_s)
             )
