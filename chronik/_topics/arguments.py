@@ -34,13 +34,14 @@ def without_reload(arguments: argparse.Namespace) -> list[str]:
     metrics = [] if arguments.metrics is None else ["--metrics={}:{}".format(*arguments.metrics)]
     port = [] if arguments.port is None else ["--port={}:{}".format(*arguments.port)]
     drain = [] if arguments.drain is None else [f"--drain={arguments.drain:f}"]
-    return ["run", "--log-level", arguments.log_level, *outbox, *metrics, *port, *drain, *arguments.targets]
+    concurrency = [] if arguments.concurrency is None else [f"--concurrency={arguments.concurrency}"]
+    return ["run", "--log-level", arguments.log_level, *outbox, *metrics, *port, *drain, *concurrency, *arguments.targets]
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="chronik")
     parser.add_argument("--version", action="version", version=chronik.__version__)
-    parser.set_defaults(action=None, targets=[], drain=None)
+    parser.set_defaults(action=None, targets=[], drain=None, concurrency=None)
     choices = parser.add_subparsers(required=True, metavar="COMMAND", dest="command")
     description = "Run handlers on the cluster in CHRONIK_URL. Ctrl-C or SIGTERM lets the values that have begun finish; a second one stops at once."
     run = choices.add_parser("run", help="run handlers", description=description)
@@ -49,6 +50,8 @@ def _parser() -> argparse.ArgumentParser:
     run.add_argument("--outbox", nargs="?", const="", metavar="URL", help=f"also run the relay of this outbox: {_URL}")
     drain = "after a signal, wait at most so long for the values that have begun, as in 30s, and give the rest back; default: no limit"
     run.add_argument("--drain", type=_seconds, metavar="TIME", help=drain)
+    concurrency = "run at most so many calls at once in a process, of all its handlers together; default: only each handler's own limit"
+    run.add_argument("--concurrency", type=_calls, metavar="N", help=concurrency)
     _add_options_of_services(run)
     description = "Move the rows that `send(using=...)` has inserted to the cluster in CHRONIK_URL. `chronik outbox URL` runs the relay."
     _add_outbox(choices.add_parser("outbox", help="send from a database's transactions", description=description))
@@ -116,6 +119,12 @@ def _seconds(text: str) -> float:
     if found is None:
         raise argparse.ArgumentTypeError(f"{text!r} is not a time; write it as in 30s, 5m or 1h")
     return float(found[1]) * {"m": 60, "h": 3600}.get(found[2], 1)
+
+
+def _calls(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of calls; write 1 or more, or leave the flag out for no limit")
+    return int(text)
 
 
 def _address(text: str) -> tuple[str, int]:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextvars import copy_context
-from importlib import import_module
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, TypeGuard, TypeVar
 
 from chronik._clock import monotonic
+from chronik._topics import django_state
 from chronik._topics.calls import TIMED_OUT_STATES, Call
 from chronik._topics.handlers import Handler, name_of
 from chronik._topics.hooks import Hook, resumed
@@ -25,12 +24,15 @@ _ENDED = object()
 
 
 class Caller:
-    """Makes the calls of one handler, and starts threads as they are needed.
+    """Makes the calls of one handler.
 
     The plain hooks of a plain function run on its thread, inside the asynchronous ones. All other hooks run on the event loop.
     """
 
-    def __init__(self, handler: Handler, hooks: Sequence[Hook], threads_max: int, is_ending: Callable[[], bool]) -> None:
+    threads: Threads
+    """The worker sets it at its start."""
+
+    def __init__(self, handler: Handler, hooks: Sequence[Hook], is_ending: Callable[[], bool]) -> None:
         self.django_waits_since_s = inf
         """When Django's thread was last asked to reconnect, if it has not done so yet."""
         self._is_ending = is_ending
@@ -41,8 +43,9 @@ class Caller:
         wraps_coroutine = inspect.iscoroutinefunction(inspect.unwrap(handler.function))
         self._loop_hooks = [hook for hook in hooks if hook.is_async or self._is_async or wraps_coroutine]
         self._thread_hooks = [hook for hook in hooks if hook not in self._loop_hooks]
+        self.has_coroutines = self._is_async or bool(self._loop_hooks)
+        """Whether it is known that each call runs code of the application on the event loop."""
         self._loop = asyncio.get_running_loop()
-        self._threads = Threads(threads_max)
         self._reconnecting: asyncio.Task[None] | None = None
 
     def call(self, call: Call, value: object, record: Record[Any] | None) -> Awaitable[None]:
@@ -101,33 +104,34 @@ class Caller:
             raise self._handler.timeout_error() from error
 
     async def on_thread(self, function: Callable[..., Result], *arguments: object) -> Result:
-        return await asyncio.wrap_future(self._threads.submit(copy_context().run, function, *arguments))
-
-    def close(self) -> None:
-        self._threads.close()
+        work = self.threads.submit(function, *arguments)
+        await work
+        result: Result = work.outcome()
+        return result
 
     async def _call_plain(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> None:
         """A plain function that returns a coroutine is a decorator's wrapper, and its work is not done before that has run."""
-        call.thread = self._threads.submit(copy_context().run, self._run_thread, call, arguments, record)
-        while True:
+        work = call.thread = self.threads.submit(self._run_thread, call, arguments, record)
+        while not work.is_done:
             try:
-                result = await asyncio.wrap_future(call.thread)
-                break
-            except asyncio.CancelledError:  # the deadline of a hook cannot end a thread either
-                if self._is_ending() or not call.thread_runs:
+                await work
+            except asyncio.CancelledError:  # neither a timeout nor the deadline of a hook can end a thread
+                if self._is_ending() or _is_awaitable(work.result):
                     raise
-        if inspect.isawaitable(result):
+        result = work.outcome()
+        if _is_awaitable(result):
+            await asyncio.sleep(0)  # for a real task in place of a `LightTask`
             await result
 
     def _run_thread(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> object:
         call.thread_id = threading.get_ident()
-        _renew_django_connections()
+        django_state.begin_call()
         try:
             return self._run_as_attempt(call, arguments, record)
-        except StopIteration as error:  # a future cannot carry it, and would never end
+        except StopIteration as error:  # a coroutine cannot raise it
             raise RuntimeError("the handler raised StopIteration") from error
         finally:
-            _renew_django_connections()
+            django_state.end_call()
 
     def _run_as_attempt(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> object:
         """If no hook follows, the attempt ends here, before the thread and its connections serve the next job."""
@@ -138,7 +142,7 @@ class Caller:
             if attempt is not None:
                 attempt.end(has_failed=True)
             raise
-        if attempt is not None and not inspect.isawaitable(result):
+        if attempt is not None and not _is_awaitable(result):
             attempt.end(has_failed=False)
         return result
 
@@ -146,7 +150,7 @@ class Caller:
         if depth < len(self._thread_hooks):
             with self._thread_hooks[depth].enter(record):
                 result = self._run_inside_hooks(call, arguments, record, depth + 1)
-                if inspect.isawaitable(result):
+                if _is_awaitable(result):
                     asyncio.run_coroutine_threadsafe(_awaited(result), self._loop).result()
             return None
         try:
@@ -157,14 +161,13 @@ class Caller:
 
     def maybe_reconnect_django(self) -> None:
         """After a failure. Django runs the queries of all coroutines on one thread. That may hang, so no call waits for this."""
-        has_coroutines = self._is_async or bool(self._loop_hooks)
-        if has_coroutines and self._reconnecting is None and _uses_django():
+        if self.has_coroutines and self._reconnecting is None and django_state.is_set_up():
             self._reconnecting = self._loop.create_task(self._reconnect_django())
 
     async def _reconnect_django(self) -> None:
         self.django_waits_since_s = monotonic()
         try:
-            await import_module("asgiref.sync").sync_to_async(_close_broken_django_connections)()
+            await django_state.close_broken_connections()
         finally:
             self.django_waits_since_s = inf
             self._reconnecting = None
@@ -176,21 +179,10 @@ async def _step(steps: AsyncIterator[object]) -> object:
     return _ENDED
 
 
+def _is_awaitable(result: object) -> TypeGuard[Awaitable[object]]:
+    """Most handlers return None, for which `inspect` is slow."""
+    return result is not None and inspect.isawaitable(result)
+
+
 async def _awaited(work: Awaitable[object]) -> None:
     await work
-
-
-def _uses_django() -> bool:
-    return "django.db" in sys.modules and bool(sys.modules["django.conf"].settings.configured)
-
-
-def _renew_django_connections() -> None:
-    """Django does this around each request. Without it, a thread would keep its broken connection after a restart of the database."""
-    if _uses_django():
-        sys.modules["django.db"].close_old_connections()
-
-
-def _close_broken_django_connections() -> None:
-    for connection in sys.modules["django.db"].connections.all():
-        if connection.errors_occurred:
-            connection.close_if_unusable_or_obsolete()

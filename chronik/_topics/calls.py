@@ -3,21 +3,21 @@
 - Only `Calls.advance` changes a state, on the event loop, and only as `TRANSITIONS` allows.
 - A job stays locked until its call has ended, so that no retry overlaps the call. Only `Worker.cancel` gives a job back earlier.
 - The thread of a plain function cannot be interrupted, and ends without asking the event loop. So "its thread runs" is no state: `Call.thread_runs`
-  asks the thread's future each time.
+  asks its `Work` each time.
 """
 
 from __future__ import annotations
 
 import asyncio
-from concurrent.futures import Future
 from contextvars import Context
 from dataclasses import dataclass
 from enum import IntEnum, auto
 from math import inf
-from typing import Any
 
 from chronik._kafka.client.sharing.holdings import Job
+from chronik._topics.light_tasks import LightTask
 from chronik._topics.outbox.attempts import Attempt
+from chronik._topics.threads import Work
 
 
 class CallState(IntEnum):
@@ -73,7 +73,7 @@ class Call:
     """The timeout leaves out this time, which the stalls have taken."""
     context: Context | None = None
     """The function has failed in this context, which has what the hooks had set."""
-    thread: Future[Any] | None = None
+    thread: Work | None = None
     """A plain function delivers its result here."""
     thread_id: int = 0
     """It finds the stack of a plain function that is stuck."""
@@ -82,14 +82,14 @@ class Call:
 
     @property
     def thread_runs(self) -> bool:
-        return self.thread is not None and not self.thread.done()
+        return self.thread is not None and not self.thread.is_done
 
 
 class Calls:
     """Holds the calls of one worker that have not ended. Other threads may read a copy of `tasks`."""
 
     def __init__(self) -> None:
-        self.tasks: dict[Call, asyncio.Task[None]] = {}
+        self.tasks: dict[Call, asyncio.Task[None] | LightTask] = {}
         """The worker keeps each call here while its task runs."""
         self._lingering: set[Call] = set()
         """These are overdue, stuck or abandoned. They are rare, so `stuck` is cheap."""

@@ -178,7 +178,7 @@ async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals
         async with _relaying(relay) as watched, AsyncExitStack() as stack:
             with signals.ending_start():
                 await stack.enter_async_context(inside_lifespans())
-                await stack.enter_async_context(working(workers))
+                await stack.enter_async_context(working(workers, arguments.concurrency))
             try:
                 await _wait_for_end(workers, watched, signals)
             finally:

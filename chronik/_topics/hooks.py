@@ -11,6 +11,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
+from chronik._topics import django_state
 from chronik._topics.handlers import name_of
 from chronik._topics.record import Record
 
@@ -108,6 +109,7 @@ async def _enter_on_thread(stack: AsyncExitStack, manager: Any) -> None:
     context = copy_context()
     thread = ThreadPoolExecutor(1, "chronik-lifespan")
     stack.callback(thread.shutdown, wait=False)
+    stack.callback(thread.submit, django_state.end_thread)
 
     async def leave(*failure: Any) -> bool:
         return bool(await loop.run_in_executor(thread, lambda: context.run(manager.__exit__, *failure)))

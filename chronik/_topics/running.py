@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from typing import NoReturn
 
 from chronik._clock import monotonic
@@ -14,7 +14,9 @@ from chronik._topics.errors import TopicError, explained
 from chronik._topics.failures import enable_log
 from chronik._topics.handlers import handlers_of
 from chronik._topics.hooks import inside_lifespans, lifespans
+from chronik._topics.places import Places
 from chronik._topics.schedules.workers import worker_for
+from chronik._topics.threads import Threads
 from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
@@ -92,20 +94,24 @@ async def _outlast_threads(workers: Sequence[Worker]) -> None:
 
 
 @asynccontextmanager
-async def working(workers: Sequence[Worker]) -> AsyncIterator[None]:
+async def working(workers: Sequence[Worker], concurrency: int | None = None) -> AsyncIterator[None]:
+    """Inside it, the workers take jobs, and together run at most `concurrency` calls at once."""
     enable_log()
+    places = Places(concurrency)
+    threads = Threads()
     try:
         for worker in workers:
             log.info("%s", worker.description())
         await _all(worker.prepare() for worker in workers)
         for worker in workers:
-            worker.start()
+            worker.start(places, threads)
         yield
     finally:
         busy = sum(worker.busy for worker in workers)
         if busy:
             log.info("Waiting for the values that have begun: %d", busy)
-        await _all(worker.stop() for worker in workers)
+        with closing(threads):
+            await _all(worker.stop() for worker in workers)
 
 
 async def _all(steps: Iterable[Awaitable[None]]) -> None:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from enum import IntEnum, auto
 from functools import partial
+from math import inf
 from typing import Any, Protocol, TypeVar
 
 from chronik._clock import monotonic, wall_time
@@ -35,12 +36,15 @@ from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError,
 from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, report
 from chronik._topics.handlers import Handler
 from chronik._topics.hooks import Hook, call_hooks
+from chronik._topics.light_tasks import LightTask
 from chronik._topics.limits import LimitsWatch
 from chronik._topics.link import link_to
+from chronik._topics.places import Places
 from chronik._topics.provisioning import GroupPlan, create_topic, ensure_group
 from chronik._topics.record import received
 from chronik._topics.rollouts import limits_mark
 from chronik._topics.suspects import SUSPECTS_TURN
+from chronik._topics.threads import Threads
 from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
 from chronik._topics.values import UnknownKindError
 
@@ -125,18 +129,27 @@ class Worker:
         self._threads_end_in_s = 0.0
         """While it is cancelling, the jobs that it gives back are due after this time."""
         self._loop = asyncio.get_running_loop()
-        self._caller = Caller(handler, hooks, 2 * handler.concurrency, self._is_ending)
+        self._caller = Caller(handler, hooks, self._is_ending)
         self.timeouts = Timeouts(handler, self._caller, self._calls)
         self._owner: asyncio.Task[Any] | None = None
         self._registry_backoff = Backoff()
         self._registry_turn = asyncio.Lock()
         self._is_called = False
         self._finished_before = 0
+        self._ahead = 0
+        """It may hold so many jobs beyond its places."""
+        self._process_places = Places()
         self._timer: asyncio.TimerHandle | None = None
+        self._hand_out_timer: asyncio.TimerHandle | None = None
+        self._has_no_calls = asyncio.Event()
 
     @property
     def busy(self) -> int:
         return len(self._calls.tasks)
+
+    @property
+    def stuck_count(self) -> int:
+        return len(self._calls.stuck())
 
     @property
     def is_working(self) -> bool:
@@ -150,7 +163,7 @@ class Worker:
     @property
     def _places(self) -> int:
         """Stuck calls leave their places to others, but each place only once."""
-        return self.handler.concurrency + min(len(self._calls.stuck()), self.handler.concurrency)
+        return self.handler.concurrency + min(self.stuck_count, self.handler.concurrency)
 
     def _is_ending(self) -> bool:
         """Whether a cancellation is meant for the worker. The end of `asyncio.run` cancels the calls together with the task that would stop it."""
@@ -169,11 +182,14 @@ class Worker:
     async def prepare(self) -> None:
         """Raises TopicError if the cluster refuses the handler. One that is away is waited for after `start`."""
         self.handler.values.check_type()
-        await self._caller.on_thread(self._prepare)
+        await on_own_thread(self._prepare)
 
-    def start(self) -> None:
-        """Each call begins with a copy of the present context."""
+    def start(self, places: Places, threads: Threads) -> None:
+        """It shares both arguments with the other workers of the process. Each call begins with a copy of the present context."""
         handler = self.handler
+        places.takers.append(self)
+        self._process_places = places
+        self._caller.threads = threads
         self._context = copy_context()
         self._owner = asyncio.current_task()
         limits_watch = LimitsWatch(handler.group.name, handler.topic, self.plan.limits, self.member)
@@ -181,7 +197,7 @@ class Worker:
         consumer = ShareConsumer(self.link.client(REQUEST_S), handler.group.name, provisioner, self._call_for_jobs, log, self.member)
         self.consumer = consumer
         self.errors = consumer.errors
-        consumer.limit(handler.concurrency)
+        self._fit_prefetch(consumer)
         consumer.count_calls(handler.last_attempt, round(1000 * (handler.timeout_s or 0)))
         consumer.subscribe([handler.topic])
 
@@ -203,11 +219,16 @@ class Worker:
         try:
             self.stop_taking()
             while self._calls.tasks.keys() - self._calls.stuck():
-                await asyncio.wait(self._calls.tasks.values(), timeout=AHEAD_S)
+                await self._wait_for_calls(AHEAD_S)
         finally:
-            self._caller.close()
             if self.consumer is not None:
                 await self._leave_group(self.consumer)
+
+    async def _wait_for_calls(self, timeout_s: float) -> None:
+        self._has_no_calls.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._has_no_calls.wait()
 
     async def _leave_group(self, consumer: ShareConsumer) -> None:
         """A call that still runs keeps its lock, so a thread then waits for it and closes the consumer."""
@@ -216,11 +237,10 @@ class Worker:
         for task in tasks.values():
             task.cancel()
         if tasks:
-            await asyncio.wait(tasks.values(), timeout=CLEAN_UP_S)
+            await self._wait_for_calls(CLEAN_UP_S)
 
         def close() -> None:
-            futures.wait(threads)
-            while tasks and self._loop.is_running():
+            while not all(work.is_done for work in threads) or (tasks and self._loop.is_running()):
                 time.sleep(AHEAD_S)
             consumer.close()
 
@@ -253,42 +273,72 @@ class Worker:
 
     def _take_jobs(self) -> None:
         self._is_called = False
-        consumer = self.consumer
-        if consumer is None or self.state >= WorkerState.DRAINING:
-            return
-        if consumer.failure is not None:
-            log.error("%s has stopped", self.handler.name, exc_info=consumer.failure)
-            self.crash = consumer.failure
+        failure = None if self.consumer is None else self.consumer.failure
+        if failure is not None and self.state is WorkerState.TAKING:
+            log.error("%s has stopped", self.handler.name, exc_info=failure)
+            self.crash = failure
             self.state = WorkerState.DRAINING
-            return
-        if self.timeouts.is_django_stuck(monotonic()):
-            return
-        for _ in range(self._places - len(self._calls.tasks)):
+        self._process_places.ask(self, monotonic())
+        self._hand_out_places()
+
+    def _hand_out_places(self) -> None:
+        if self._hand_out_timer is not None:
+            self._hand_out_timer.cancel()
+        now_s = monotonic()
+        again_s = self._process_places.hand_out(now_s)
+        self._hand_out_timer = None if again_s == inf else self._loop.call_later(again_s - now_s, self._hand_out_places)
+
+    @property
+    def room(self) -> int:
+        """The handler's own limit allows so many more calls."""
+        can_take = self.state is WorkerState.TAKING and self.consumer is not None and self.consumer.failure is None
+        return self._places - self.busy if can_take and not self.timeouts.is_django_stuck(monotonic()) else 0
+
+    def begin_jobs(self, count: int) -> int:
+        """Begin up to so many jobs, and return how many it had. `Places` calls it."""
+        consumer = self.consumer
+        assert consumer is not None
+        begun = 0
+        while begun < count:
             job = consumer.take()
             if job is None:
                 break
-            call = Call(job)
-            task = self._loop.create_task(self._work(consumer, call), context=self._context.copy())
-            if not task.done():  # a loop can start tasks eagerly
-                self._calls.tasks[call] = task
             if self._timer is None:
                 self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, monotonic(), context=self._context)
+            self._start_task(consumer, Call(job))
+            begun += 1
+        self._fit_prefetch(consumer)
+        return begun
+
+    def _start_task(self, consumer: ShareConsumer, call: Call) -> None:
+        work = self._work(consumer, call)
+        if self._caller.has_coroutines:
+            task = self._loop.create_task(work, context=self._context.copy())
+            if not task.done():  # a loop can start tasks eagerly
+                self._calls.tasks[call] = task
+        else:
+            light_task = LightTask(work, self._context.copy())
+            self._calls.tasks[call] = light_task
+            light_task.step()
 
     def _tick(self, consumer: ShareConsumer, set_s: float) -> None:
         """Runs while there are calls. It fits the prefetch, and enforces the timeout without a timer for each call. `set_s`: of its own timer."""
         now_s = monotonic()
         for call in [call for call, task in self._calls.tasks.items() if task.done()]:  # cancelled before its first step
             self._give_back(consumer, call)
-            self._calls.advance(call, CallEvent.TASK_ENDED)
-            del self._calls.tasks[call]
+            self._free_place(call)
         recent = self.finished - self._finished_before
         self._finished_before = self.finished
         self._timer = self._loop.call_later(AHEAD_S, self._tick, consumer, now_s) if recent or self._calls.tasks else None
         self.timeouts.excuse(now_s - set_s - AHEAD_S, now_s)
         self.timeouts.enforce(consumer, now_s)
-        usable_places = self._places - len(self._calls.stuck())
+        self._ahead = min(recent, self._ahead_max)
+        self._fit_prefetch(consumer)
+
+    def _fit_prefetch(self, consumer: ShareConsumer) -> None:
         if self.state is WorkerState.TAKING:
-            consumer.limit(usable_places + min(recent, self._ahead_max))
+            places = min(self._places, self._process_places.share_of(self))
+            consumer.limit(places - self.stuck_count + self._ahead)
 
     @property
     def _ahead_max(self) -> int:
@@ -300,8 +350,8 @@ class Worker:
 
     @property
     def is_blocked(self) -> bool:
-        """Stuck calls have taken all places for good."""
-        return len(self._calls.stuck()) >= self._places
+        """Its stuck calls have taken all its places for good, or with others all those of the process."""
+        return self.stuck_count >= self._places or (self.stuck_count > 0 and self._process_places.are_all_stuck)
 
     # One job
 
@@ -330,8 +380,13 @@ class Worker:
     def _forget(self, call: Call) -> None:
         self.finished += 1
         self.call_seconds += max(monotonic() - call.began_s, 0.0)
+        self._free_place(call)
+
+    def _free_place(self, call: Call) -> None:
         self._calls.tasks.pop(call, None)
         self._calls.advance(call, CallEvent.TASK_ENDED)
+        if not self._calls.tasks:
+            self._has_no_calls.set()
         if not self._is_called:
             self._is_called = True
             self._loop.call_soon(self._take_jobs)
@@ -439,7 +494,7 @@ class Worker:
         release = partial(consumer.settle, call.job, Verdict.RELEASE, reason=reason, delay_ms=delay_ms, counts=has_failed)
         if call.thread is not None and self.state is not WorkerState.CANCELLING:
             self._calls.advance(call, CallEvent.THREAD_LEFT_BEHIND)
-            call.thread.add_done_callback(lambda _: release())
+            self._caller.threads.after(call.thread, release)
         else:
             release()
 

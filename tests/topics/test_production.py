@@ -136,7 +136,7 @@ async def test_hooks_act_like_nested_with_blocks(seed):
         hooks.call_hooks.clear()
         for number in range(chance.randrange(4)):
             chronik.around_call(random_hook(number))
-        caller = calling.Caller(handlers.declared[0], hooks.call_hooks, 1, bool)
+        caller = calling.Caller(handlers.declared[0], hooks.call_hooks, bool)
         for fails in (False, True):
             assert await observed(caller.call(calls.Call(None), fails, None)) == await observed(nested(fails))
 

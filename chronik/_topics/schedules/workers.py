@@ -10,11 +10,13 @@ from chronik._jobs.dead_letters import RESENT_FOR
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
+from chronik._topics.places import Places
 from chronik._topics.rollouts import rule_mark
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.states import state_of
 from chronik._topics.schedules.store import PREFIX, create_topic
 from chronik._topics.schedules.ticker import SOON_S, Ticker
+from chronik._topics.threads import Threads
 from chronik._topics.worker import REQUEST_S, Worker, WorkerState
 
 
@@ -61,8 +63,8 @@ class TickingWorker(ScheduleWorker):
     def is_working(self) -> bool:
         return super().is_working and self._ticker.look is not None
 
-    def start(self) -> None:
-        super().start()
+    def start(self, places: Places, threads: Threads) -> None:
+        super().start(places, threads)
         self._ticker.start(self.link.client(REQUEST_S), self.member)
 
     def stop_taking(self) -> None:

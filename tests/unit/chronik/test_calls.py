@@ -1,11 +1,11 @@
 """The states of calls, against a model of plain flags."""
 
 import random
-from concurrent.futures import Future
 
 import pytest
 
 from chronik._topics.calls import Call, CallEvent, Calls, CallState
+from chronik._topics.threads import Work
 
 
 def state_of(flags):
@@ -34,13 +34,13 @@ def test_a_worker_keeps_each_call_until_it_has_ended(seed):
     for _ in range(300):
         if not model or chance.random() < 0.2:
             call = Call(None)
-            call.thread = Future()
+            call.thread = Work(print, ())
             calls.tasks[call] = None
             model[call] = set()
         call = chance.choice(list(model))
         event = chance.choice(list(CallEvent))
         if chance.random() < 0.2:
-            call.thread.cancel()
+            call.thread.is_done = True
         if is_possible(event, model[call]):
             calls.advance(call, event)
             model[call].add(event)
@@ -52,4 +52,4 @@ def test_a_worker_keeps_each_call_until_it_has_ended(seed):
         kept = {one: state_of(flags) for one, flags in model.items() if state_of(flags) != CallState.ENDED}
         assert call.state == state_of(model[call])
         assert set(calls.stuck()) == {one for one, state in kept.items() if state == CallState.STUCK}
-        assert set(calls.on_threads()) == {one for one in kept if not one.thread.done()}
+        assert set(calls.on_threads()) == {one for one in kept if not one.thread.is_done}
