@@ -34,12 +34,12 @@ class SecretsReload:
             log.info("SIGHUP received: reading certificates and passwords again; other settings need a restart")
             await asyncio.to_thread(self._check_certificates)
             listeners = await asyncio.to_thread(self._read_listeners)
-            changed = [_take_passwords(running, listeners.get(running.name)) for running in self._with_passwords() if listeners is not None]
+            changed = [_take_passwords(running, listeners.get(running.name)) for running in self._with_plain() if listeners is not None]
             if any(changed):
                 self._on_new_passwords()
 
-    def _with_passwords(self) -> list[ListenerConfig]:
-        return [one for one in self._running.open_listeners if one.plain_users is not None and PLAIN not in one.unusable]
+    def _with_plain(self) -> list[ListenerConfig]:
+        return [one for one in self._running.open_listeners if PLAIN in one.mechanisms or PLAIN in one.unusable]
 
     def _check_certificates(self) -> None:
         """Each port looks at its files for each new connection, so this only tells the operator whether they are usable."""
@@ -53,7 +53,7 @@ class SecretsReload:
 
     def _read_listeners(self) -> dict[str, ListenerConfig] | None:
         """Return the listeners as they are configured now, by name; None if no passwords can be taken from them."""
-        if not self._with_passwords():
+        if not self._with_plain():
             return None
         if self._running.worker is not None:
             log.warning("a worker keeps the passwords of its supervisor; send SIGHUP to that process")
@@ -64,16 +64,26 @@ class SecretsReload:
         try:
             return {one.name: one for one in node_config(self._load_again()).open_listeners}
         except ConfigError as error:
-            log.warning("the passwords stay as they are, because the configuration is not valid: %s", "; ".join(error.problems))
+            log.warning("the passwords stay as they are, and the ports stay open; a start would now fail: %s", "; ".join(error.problems))
             return None
+
+
+def _has_users(listener: ListenerConfig) -> bool:
+    """Whether PLAIN goes by a JAAS entry, and not by the users of the cluster."""
+    return listener.plain_users is not None and PLAIN not in listener.unusable
 
 
 def _take_passwords(running: ListenerConfig, configured: ListenerConfig | None) -> bool:
     """Replace the users of PLAIN in place, because all parts of the node share them. Returns whether they have changed."""
-    assert running.plain_users is not None
-    if configured is None or configured.plain_users is None or PLAIN in configured.unusable:
+    has_new_users = configured is not None and _has_users(configured)
+    if not _has_users(running):
+        if has_new_users:
+            log.warning("listener %s has started without a valid JAAS entry, so its new one needs a restart", running.name)
+        return False
+    if not has_new_users:
         log.warning("listener %s keeps its passwords, because its JAAS entry is now missing or not valid; correct it", running.name)
         return False
+    assert configured is not None and configured.plain_users is not None and running.plain_users is not None
     has_changed = configured.plain_users != running.plain_users
     running.plain_users.clear()
     running.plain_users.update(configured.plain_users)

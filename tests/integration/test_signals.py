@@ -52,13 +52,13 @@ class Server:
         (self.folder / "server.properties").write_text(PROPERTIES.format(folder=self.folder, port=self.port, entry=entry))
 
     @contextmanager
-    def running(self, *flags, stdin=subprocess.DEVNULL, **options):
+    def running(self, *flags, stdin=subprocess.DEVNULL, is_up=None, **options):
         own = {"CHRONIK_ADMIN_PORT": str(self.port + 2), "CHRONIK_CLUSTER_NODE_ADDR": f"127.0.0.1:{self.port + 1}", "CLUSTER_API_PORT": "0"}
         command = [*chronik.program(), "start", "--config", self.folder / "server.properties", *flags]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, env=os.environ | own, **options)
         try:
-            wait_until("the first login", lambda: self.log_in("old"))
+            wait_until("the first login", is_up or (lambda: self.log_in("old")))
             yield
         finally:
             if self.process.poll() is None:
@@ -102,6 +102,15 @@ def test_a_node_reads_its_certificate_and_passwords_again(tmp_path):
         for number in (signal.SIGUSR1, signal.SIGUSR2):
             server.send(number, f"{number.name} ignored")
         assert server.log_in("new") == "second"
+
+
+def test_a_node_says_that_the_first_users_of_a_listener_need_a_restart(tmp_path):
+    server = Server(tmp_path)
+    server.configure("")
+    with server.running(is_up=lambda: server.log_in("old") is None):
+        server.configure(ENTRY.format("new"))
+        server.send(signal.SIGHUP, "listener SASL_SSL has started without a valid JAAS entry, so its new one needs a restart")
+        assert server.log_in("new") is None
 
 
 def test_a_supervisor_restarts_its_workers_only_for_new_passwords(tmp_path):
