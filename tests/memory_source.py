@@ -9,6 +9,7 @@ from uuid import uuid4
 import msgspec
 
 from chronik._formats.schemas import Reference, Schema
+from chronik._kafka.gaps import Retained, skips_offsets
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from chronik._sql.engine import Engine
@@ -25,10 +26,16 @@ class Partition:
     def __init__(self):
         self.start = 0
         self.end = 0
+        self.intact = 0
         self.hidden = 0
         """Offsets behind `end`, which wait for a transaction."""
         self.batches = []
         """(next offset, bytes, records); aborted batches have neither."""
+
+    def thin(self, end, kept):
+        """Delete the batches below `end`, except those that begin at the offsets `kept`."""
+        self.batches = [one for one in self.batches if one[0] > end or (one[2] and one[2][0].offset in kept)]
+        self.intact = end
 
     def records(self):
         return [record for _, _, records in self.batches for record in records if record.offset >= self.start]
@@ -115,7 +122,7 @@ class MemorySource:
         return Topic(
             topic,
             self.ids[topic],
-            tuple(Range(number, one.start, one.end, one.end + one.hidden) for number, one in enumerate(self.partitions[topic])),
+            tuple(Range(number, one.start, one.end, one.end + one.hidden, one.intact) for number, one in enumerate(self.partitions[topic])),
         )
 
     def offsets_at(self, topic, partitions, time_ms):
@@ -132,12 +139,14 @@ class MemorySource:
             if offset < log.start:
                 raise SqlError("failed", "the records were deleted after the query began")
             data = b""
+            start = offset
             for next_offset, batch, records in log.batches:
                 if next_offset > offset and len(data) < bytes_max:
                     data += batch
                     offset = next_offset
                     self.fetched += len(records)
-            pieces.append(Piece(number, offset, data))
+            left = Retained(log.start, max(log.start, log.intact)) if skips_offsets(data, start) else None
+            pieces.append(Piece(number, offset, data, left))
         return msgspec.msgpack.decode(msgspec.msgpack.encode(Fetched(tuple(pieces))), type=Fetched)
 
     def schema(self, name):

@@ -19,8 +19,10 @@ from broker.io.timer_wheel import Slot
 from broker.network.phases import Sample
 from broker.network.request import Request
 from broker.partition.api import CHUNKS_MAX, SLOW, Partition, ReadResult
+from broker.partition.kept import ALL_KEPT
 from broker.serving.api import ANY_SIZE, Api
 from broker.serving.fetch_session import FetchContext
+from broker.serving.gaps import OUT_OF_RANGE, must_tell
 from broker.serving.nearest import nearest_reads
 from broker.serving.permissions import in_handler
 from broker.serving.services import BYTES_FREE, Services
@@ -65,6 +67,8 @@ _MOVED: Final = (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH
 
 class _DeniedPartition:
     """Takes the place of a partition that the client may not read. The error ends the request, so nothing else is called."""
+
+    kept = ALL_KEPT
 
     def read(self, *call: Any) -> None:
         call[-1](_DENIED)
@@ -305,6 +309,9 @@ class _PendingFetch:
             done = partial(self._take, place)
             if partition is None:
                 done(_NOT_HERE)
+                continue
+            if asked.fetch_offset < partition.kept.deleted_end and must_tell(self._request.connection, partition, asked.fetch_offset):
+                done(OUT_OF_RANGE)
                 continue
             limit = max(min(asked.max_bytes, self._budget), 0)
             self._cut |= limit < asked.max_bytes

@@ -2,6 +2,8 @@
 
 v2 isolation level · v4 leader epoch · v5 OFFSET_NOT_AVAILABLE (KIP-207) · v6 flexible · v7 -3 = record with the largest timestamp (KIP-734) · v8 -4 =
 earliest local (KIP-405) · v9 -5 = latest tiered (KIP-1005) · v10 timeout · v11 -6 = earliest pending upload (KIP-1023).
+
+Chronik's own clients also ask for the intact offset, which tells them whether thinning has deleted records inside the log.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from functools import partial
 from broker.network.request import Request
 from broker.partition.api import Partition
 from broker.serving.api import PARTITIONS, Api, Split
+from broker.serving.gaps import note_seek, take_reset_offset
 from broker.serving.permissions import Rule, each_topic
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
@@ -24,6 +27,8 @@ from chronik._kafka.protocol._generated.list_offsets import (
 )
 from chronik._kafka.security.acls import Operation
 
+LATEST = -1
+EARLIEST = -2
 LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6
 LOOKUPS_MAX = 8
@@ -57,6 +62,8 @@ def handle(services: Services, request: Request, body: ListOffsetsRequest, reply
             elif asked.timestamp < lowest:
                 answer.error_code = ErrorCode.UNSUPPORTED_VERSION
             else:
+                if body.include_intact:
+                    answer.intact_offset = found.intact_offset
                 lookups.append((answer, found, asked.timestamp, asked.current_leader_epoch))
     _Lookups(request, partial(reply, response), lookups, body.isolation_level == 1).start()
 
@@ -91,27 +98,40 @@ class _Lookups:
         if self._starting or self._request.done:
             return
         self._starting = True
-        for answer, partition, timestamp_ms, leader_epoch in self._lookups:
+        for lookup in self._lookups:
+            _, partition, timestamp_ms, leader_epoch = lookup
             self._running += 1
-            partition.list_offset(timestamp_ms, leader_epoch, self._isolated, partial(self._done, answer))
+            partition.list_offset(timestamp_ms, leader_epoch, self._isolated, partial(self._done, lookup))
             if self._running >= LOOKUPS_MAX:
                 break
         self._starting = False
         if not self._running:
             self._finish()
 
-    def _done(self, answer: ListOffsetsPartitionResponse, error: ErrorCode, timestamp_ms: int, offset: int, leader_epoch: int) -> None:
+    def _done(self, lookup: _Lookup, error: ErrorCode, timestamp_ms: int, offset: int, leader_epoch: int) -> None:
+        answer, partition, asked, _ = lookup
         early = error is ErrorCode.OFFSET_NOT_AVAILABLE and self._request.api_version < 5
         answer.error_code = ErrorCode.LEADER_NOT_AVAILABLE if early else error
         if not error:
             answer.timestamp = timestamp_ms
             answer.offset = offset
             answer.leader_epoch = leader_epoch
+            self._mind_gaps(answer, partition, asked)
         self._running -= 1
         try:
             self.start()
         except Exception as unexpected:  # noqa: BLE001 - logged by `fail`, which responds
             self._request.fail(unexpected)
+
+    def _mind_gaps(self, answer: ListOffsetsPartitionResponse, partition: Partition, asked: int) -> None:
+        connection = self._request.connection
+        if asked >= 0:
+            note_seek(connection, partition, answer.offset)
+        elif asked in (EARLIEST, LATEST) and connection.gap_notices:
+            reset_offset = take_reset_offset(connection, partition)
+            if reset_offset is not None:
+                answer.offset = reset_offset
+                answer.leader_epoch = -1
 
 
 API = Api(

@@ -41,7 +41,7 @@ def move_doors(partitions: Mapping[GroupId, Partition], wishes: Mapping[bytes, i
             state.closings,
             not (state.closed or config.closed),
             partition.last_stable_offset == partition.log_end_offset,
-            max(partition.log_start_offset, partition.kept.end_offset),
+            partition.intact_offset,
             partition.high_watermark,
             state.sealed_offset,
         )

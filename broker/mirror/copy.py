@@ -11,6 +11,7 @@ from broker.mirror.source import NO_TOPIC_ID, Leader
 from broker.mirror.status import PartitionStatus, State
 from broker.partition.copy_writer import CopyWriter
 from broker.partition.partition import Partition
+from chronik._kafka.gaps import Retained, skips_offsets
 from chronik._kafka.protocol._generated.fetch import PartitionData
 from chronik._kafka.records.copied import DamagedBatchError, UnusableBatchError
 
@@ -45,6 +46,8 @@ class Copy:
         self._source_id = source_id
         self._wall_time_ms = wall_time_ms
         self._complete_ms = wall_time_ms()
+        self._accepted_offset = 0
+        """The source's gaps below this offset were there when the copy began, or are reported."""
 
     @property
     def position(self) -> int:
@@ -89,6 +92,20 @@ class Copy:
             self.stop(f"the source was truncated: it ends at offset {end_offset}, and the copy at {self.position}")
         else:
             self._follow_start(start_offset)
+
+    def needs_retained(self, data: PartitionData) -> bool:
+        """Whether a fetch has the first records, or has skipped offsets that thinning may have deleted. Compacted topics are not thinned."""
+        if not data.records or self.partition.config.compacted:
+            return False
+        return not self.writer.end_offset or skips_offsets(data.records, self.position)
+
+    def note_retained(self, left: Retained) -> None:
+        """Warn if the source has thinned records that the copy lacks. Call it before the copy takes the batches after them."""
+        gone = left.gone_from(self.position, self._accepted_offset)
+        has_begun = self.writer.end_offset > 0
+        if gone and has_begun:
+            self._warn(f"the source deleted {gone} before they were copied")
+        self._accepted_offset = left.intact_offset
 
     def take(self, data: PartitionData) -> Iterator[int]:
         """Append what a fetch has returned. Yields the number of batches after each run."""

@@ -167,6 +167,7 @@ class Fetcher:
         return size
 
     async def _take(self, answers: Sequence[tuple[_Asked, PartitionData]]) -> None:
+        await self._check_gaps([one for one, data in answers if one.current and one.copy.needs_retained(data)])
         outside = []
         batches = 0
         for one, data in answers:
@@ -187,6 +188,12 @@ class Fetcher:
             for one in outside:
                 if one.current:
                     one.copy.out_of_range(starts[one.copy.place], ends[one.copy.place])
+
+    async def _check_gaps(self, asked: Sequence[_Asked]) -> None:
+        left = await self._source.retained({one.copy.place: one.leader for one in asked}) if asked else {}
+        for one in asked:
+            if one.current:
+                one.copy.note_retained(left[one.copy.place])
 
 
 def _succeeded(copy: Copy, code: int) -> bool:

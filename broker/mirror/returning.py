@@ -95,8 +95,9 @@ class Returning:
 
     async def _read(self) -> None:
         offset, start = self._result.cursor.own, self._partition.log_start_offset
+        if offset < self._partition.intact_offset and not self._result.warning:
+            self._result.warning = deleted_text(offset, self._partition.intact_offset)
         if offset < start:
-            self._result.warning = deleted_text(offset, start)
             self._advance((), start)
             return
         found = await read_own(self._partition, offset, committed=True)

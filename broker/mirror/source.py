@@ -14,6 +14,7 @@ from broker.mirror.bearer import BearerTokens
 from broker.mirror.connection import Connection, SourceError, UnsupportedError, check_code
 from chronik._base.address import split_address
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.gaps import Retained
 from chronik._kafka.protocol._generated import describe_acls, describe_configs, describe_log_dirs, fetch, list_groups, list_offsets, offset_fetch
 from chronik._kafka.protocol._generated import describe_share_group_offsets as shares
 from chronik._kafka.protocol._generated import offset_for_leader_epoch as epochs
@@ -182,6 +183,15 @@ class Source:
 
     async def offsets(self, leaders: Mapping[Place, Leader], which: int) -> dict[Place, int]:
         """The log starts (EARLIEST) or the high watermarks (LATEST) of all these partitions."""
+        return {place: one.offset for place, one in (await self._list_offsets(leaders, which)).items()}
+
+    async def retained(self, leaders: Mapping[Place, Leader]) -> dict[Place, Retained]:
+        """What retention has left of all these partitions."""
+        return {place: Retained.of(one) for place, one in (await self._list_offsets(leaders, EARLIEST, include_intact=True)).items()}
+
+    async def _list_offsets(
+        self, leaders: Mapping[Place, Leader], which: int, include_intact: bool = False
+    ) -> dict[Place, list_offsets.ListOffsetsPartitionResponse]:
         asked: dict[int, list[tuple[str, list_offsets.ListOffsetsPartition]]] = {}
         for (name, number), leader in sorted(leaders.items()):
             partition = list_offsets.ListOffsetsPartition(partition_index=number, current_leader_epoch=leader.epoch, timestamp=which)
@@ -189,11 +199,11 @@ class Source:
         offsets = {}
         for broker, partitions in asked.items():
             topics = [list_offsets.ListOffsetsTopic(name=name, partitions=items) for name, items in grouped_by_topic(partitions)]
-            request = list_offsets.ListOffsetsRequest(replica_id=-1, topics=topics)
+            request = list_offsets.ListOffsetsRequest(replica_id=-1, topics=topics, include_intact=include_intact)
             for topic in (await self.broker(broker).ask(request, list_offsets.ListOffsetsResponse, 1, 6)).topics:
                 for one in topic.partitions:
                     check_code(one.error_code, f"the offsets of {topic.name}-{one.partition_index}")
-                    offsets[topic.name, one.partition_index] = one.offset
+                    offsets[topic.name, one.partition_index] = one
         if offsets.keys() != leaders.keys():
             raise SourceError("the source has returned the offsets of other partitions than the requested ones")
         return offsets

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
+from broker.partition.kept import Kept
 from broker.partition.producers import ProducerDescription
 from broker.partition.state import Command
 from broker.partition.verification import Then
@@ -83,6 +84,7 @@ class Partition(Protocol):
     index: int
     topic_id: bytes
     group_id: GroupId
+    kept: Kept
 
     @property
     def high_watermark(self) -> int: ...
@@ -94,10 +96,20 @@ class Partition(Protocol):
     def log_start_offset(self) -> int: ...
 
     @property
+    def intact_offset(self) -> int:
+        """Retention has deleted nothing from here on, and it has deleted the offset before. So a reader below it misses records.
+
+        It is the log start, unless the partition is thinned.
+        """
+
+    @property
     def log_end_offset(self) -> int: ...
 
     @property
     def leader_epoch(self) -> int: ...
+
+    def leadership(self) -> tuple[bool, bool]:
+        """Return (this replica leads or is about to, it may respond without asking others)."""
 
     def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None]) -> None:
         """Append the batches of one Produce request. `records` must be writable and belongs to the partition from now on.

@@ -46,6 +46,15 @@ class Kept(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """The number of kept offsets before each range."""
         return array("q", accumulate(map(sub, self._bounds[1::2], self._bounds[::2]), initial=0))
 
+    @cached_property
+    def deleted_end(self) -> int:
+        """The offset after the last deleted one, or 0. All from here on are kept."""
+        bounds = self._bounds
+        place = len(bounds) - 1
+        while place and bounds[place - 1] == bounds[place]:
+            place -= 2
+        return bounds[place]
+
     @property
     def range_count(self) -> int:
         return len(self._bounds) // 2

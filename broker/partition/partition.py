@@ -179,6 +179,11 @@ class Partition:
         return self._marks.log_start_offset
 
     @property
+    def intact_offset(self) -> int:
+        """See `broker.partition.api.Partition.intact_offset`."""
+        return max(self._marks.log_start_offset, self.kept.deleted_end)
+
+    @property
     def local_start_offset(self) -> int:
         return self._marks.local_start_offset
 

@@ -48,3 +48,9 @@ class WriteError(SqlError):
 
 class SqlWarning(UserWarning):
     """A result lacks something: records do not fit their columns or are left out, or a column is not what the query takes it for."""
+
+
+def overtaken(place: str, offset: int) -> SqlError:
+    """Return the error of a query whose records retention has deleted before it read them."""
+    advice = "run it again, and leave out the oldest records with --since if retention is faster than the query"
+    return SqlError("failed", f"the records of {place} at offset {offset} were deleted after the query began; {advice}")

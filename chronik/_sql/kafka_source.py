@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from chronik._formats.registry import RegistryClient, RegistryRefusedError
 from chronik._formats.schemas import Lookup, Schema
-from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets, retained
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED, Fetch, FetchOptions, FetchPosition
@@ -28,8 +28,9 @@ from chronik._kafka.client.errors import (
 from chronik._kafka.client.retries import is_retriable
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.gaps import Retained, skips_offsets
 from chronik._kafka.protocol._generated.fetch import PartitionData
-from chronik._sql.errors import Kind, SqlError
+from chronik._sql.errors import Kind, SqlError, overtaken
 from chronik._sql.source import Fetched, Piece, Range, Topic
 
 RESPONSE_BYTES_MAX = 4 << 20
@@ -98,10 +99,10 @@ class KafkaSource:
         with self._asking(topic):
             found = self._client.topic(topic)
             places = sorted((topic, one.partition_index) for one in found.partitions)
-            starts = list_offsets(self._client, dict.fromkeys(places, EARLIEST))
+            left = retained(self._client, places)
             written = list_offsets(self._client, dict.fromkeys(places, LATEST))  # first, so that only a transaction makes it the greater
             ends = list_offsets(self._client, dict.fromkeys(places, LATEST), READ_COMMITTED)
-        ranges = tuple(Range(place[1], starts[place], ends[place], written[place]) for place in places)
+        ranges = tuple(Range(place[1], left[place].log_start_offset, ends[place], written[place], left[place].intact_offset) for place in places)
         return Topic(topic, bytes(found.topic_id), ranges, self._client.cluster_id or "")
 
     def offsets_at(self, topic: str, partitions: list[int], time_ms: int) -> dict[int, int]:
@@ -119,7 +120,9 @@ class KafkaSource:
         node = found.leader(first)
         positions = {(topic, number): FetchPosition(topic_id, offset) for number, offset in offsets.items() if found.leaders.get(number) == node}
         result = Fetch(self._client.broker(node), positions, FetchOptions(WAIT_MS, bytes_max, RESPONSE_BYTES_MAX)).finish()
-        return Fetched(tuple(_piece(topic, one, offsets[number]) for (_, number), one in result.partitions), result.throttle_ms > 0)
+        with_gaps = [tp for tp, one in result.partitions if skips_offsets(one.records or b"", offsets[tp[1]])]
+        left = retained(self._client, with_gaps) if with_gaps else {}
+        return Fetched(tuple(_piece(topic, one, offsets[tp[1]], left.get(tp)) for tp, one in result.partitions), result.throttle_ms > 0)
 
     def _find(self, topic: str, topic_id: bytes, partition: int) -> TopicMetadata:
         try:
@@ -160,15 +163,14 @@ class KafkaSource:
         return self._registry.get(*segments, **query)
 
 
-def _piece(topic: str, found: PartitionData, offset: int) -> Piece:
+def _piece(topic: str, found: PartitionData, offset: int, left: Retained | None) -> Piece:
     place = f"{topic}-{found.partition_index}"
     if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
-        advice = "run it again, and leave out the oldest records with --since if retention is faster than the query"
-        raise SqlError("failed", f"the records of {place} at offset {offset} were deleted after the query began; {advice}")
+        raise overtaken(place, offset)
     check_leader(found.error_code, f"records of {place}")
     batches = list(committed_batches(found))
     next_offset = max(offset, batches[-1][0]) if batches else offset
-    return Piece(found.partition_index, next_offset, b"".join([batch for _, batch in batches if batch is not None]))
+    return Piece(found.partition_index, next_offset, b"".join([batch for _, batch in batches if batch is not None]), left)
 
 
 def _kind(error: ClientError) -> Kind:

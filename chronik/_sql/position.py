@@ -8,14 +8,16 @@ from __future__ import annotations
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from zlib import crc32
 
 from chronik._sql.errors import GapError, SqlError
 from chronik._sql.source import Topic
 
 PLACES_SHOWN = 5
-_TEXT = re.compile(r"([\w.-]+):([\w-]{22}):([0-9]{1,19}(?:,[0-9]{1,19})*):([0-9a-f]{8})", re.ASCII)
+_PLACE = r"[0-9]{1,19}(?:-[0-9]{1,19})?"
+"""An offset, and the accepted offset if that is above it."""
+_TEXT = re.compile(rf"([\w.-]+):([\w-]{{22}}):({_PLACE}(?:,{_PLACE})*):([0-9a-f]{{8}})", re.ASCII)
 """It ends with a part of fixed length, so a text that was cut off is refused."""
 
 
@@ -27,37 +29,46 @@ class Position:
     topic_id: bytes
     offsets: tuple[int, ...]
     cluster: int
+    accepted: Mapping[int, int] = field(default_factory=dict)
+    """By partition, the reader has begun among thinned records, and accepts the gaps below this offset. It is above the partition's offset."""
 
     @classmethod
     def before(cls, topic: Topic, spans: Mapping[int, range]) -> Position:
         """At the starts of `spans`, and at the ends of the other partitions."""
         offsets = (spans[one.partition].start if spans.get(one.partition) else one.last_stable_offset for one in topic.ranges)
-        return cls(topic.name, topic.id, tuple(offsets), _cluster_of(topic))
+        accepted = {one.partition: one.intact_offset for one in topic.ranges}
+        return cls(topic.name, topic.id, tuple(offsets), _cluster_of(topic)).accepting(accepted)
 
     @classmethod
     def parse(cls, text: str) -> Position:
         found = _TEXT.fullmatch(text.strip()) if isinstance(text, str) else None
         if found is None:
             raise SqlError("query", f"after is {text!r}, which is no position; pass the whole text of `reader.position`, or None to read everything")
-        return cls(found[1], urlsafe_b64decode(found[2] + "=="), tuple(map(int, found[3].split(","))), int(found[4], 16))
+        places = [tuple(map(int, one.split("-"))) for one in found[3].split(",")]
+        position = cls(found[1], urlsafe_b64decode(found[2] + "=="), tuple(one[0] for one in places), int(found[4], 16))
+        return position.accepting({partition: one[-1] for partition, one in enumerate(places)})
 
     def __str__(self) -> str:
-        return f"{self.topic}:{_id_text(self.topic_id)}:{','.join(map(str, self.offsets))}:{self.cluster:08x}"
+        places = list(map(str, self.offsets))
+        for partition, offset in self.accepted.items():
+            places[partition] += f"-{offset}"
+        return f"{self.topic}:{_id_text(self.topic_id)}:{','.join(places)}:{self.cluster:08x}"
+
+    def accepting(self, accepted: Mapping[int, int]) -> Position:
+        """With those of the `accepted` offsets that it has not reached."""
+        return replace(self, accepted={partition: offset for partition, offset in accepted.items() if offset > self.offset(partition)})
 
     def past(self, last_offsets: Mapping[int, int]) -> Position:
         """After these records, which are by partition."""
         offsets = (last_offsets.get(partition, offset - 1) + 1 for partition, offset in enumerate(self.offsets))
-        return replace(self, offsets=tuple(offsets))
+        return replace(self, offsets=tuple(offsets)).accepting(self.accepted)
 
     def spans(self, topic: Topic) -> dict[int, range]:
         """The offsets from here to the ends. Raises GapError."""
         self.check_same_log(topic)
         spans = {one.partition: range(self.offset(one.partition), one.last_stable_offset) for one in topic.ranges}
-        deleted = [
-            f"offsets {self.offset(one.partition)} to {one.log_start_offset - 1} of partition {one.partition}"
-            for one in topic.ranges
-            if self.offset(one.partition) < one.log_start_offset
-        ]
+        gone = {one.partition: one.retained.gone_from(self.offset(one.partition), self.accepted.get(one.partition, 0)) for one in topic.ranges}
+        deleted = [f"{offsets} of partition {partition}" for partition, offsets in gone.items() if offsets]
         if deleted:
             raise GapError(f"records of {topic.name} were deleted before they were read: {_listed(deleted)}")
         return spans

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from time import monotonic
 
-from chronik._sql.errors import SqlError
+from chronik._sql.errors import SqlError, overtaken
 from chronik._sql.link import Link
 from chronik._sql.records import BatchError, Chunk, Records, split_batches
 from chronik._sql.source import Piece, Topic
@@ -57,6 +57,7 @@ def _chunks(link: Link, pieces: Iterator[tuple[Piece, range]]) -> Iterator[Chunk
 def _pieces(link: Link, topic: Topic, spans: Mapping[int, range], seek: Seek | None, counted: bool) -> Iterator[tuple[Piece, range]]:
     """Yield fetched batches with the offsets that are wanted of them. Partitions take turns."""
     left = {partition: span for partition, span in spans.items() if span}
+    accepted = {one.partition: one.intact_offset for one in topic.ranges}
     if counted:
         link.count(total=sum(map(len, left.values())))
     bytes_max = FIRST_FETCH_BYTES
@@ -68,6 +69,8 @@ def _pieces(link: Link, topic: Topic, spans: Mapping[int, range], seek: Seek | N
         advanced = [piece for piece in fetched.pieces if piece.next_offset > left[piece.partition].start]
         for piece in advanced:
             span = left.pop(piece.partition)
+            if piece.retained is not None and piece.retained.gone_from(span.start, accepted[piece.partition]):
+                raise overtaken(f"{topic.name}-{piece.partition}", span.start)
             yield piece, span
             rest = range(piece.next_offset, span.stop)
             if rest and seek is not None:
@@ -113,16 +116,15 @@ def _check_not_deleted(link: Link, topic: Topic, spans: Spans, found: dict[int, 
     now = link.with_retries(link.source.describe, topic.name)
     if now.id != topic.id:
         raise SqlError("failed", f"topic {topic.name} was deleted after the query began")
-    for one in now.ranges:
+    for then, one in zip(topic.ranges, now.ranges, strict=False):
         span = spans.get(one.partition)
-        if not span or one.log_start_offset <= span.start:
+        if not span or not one.retained.gone_from(span.start, then.intact_offset):
             continue
         offset = found[one.partition]
-        has_older_record = offset > one.log_start_offset or (offset < 0 and one.log_start_offset < span.stop)
+        intact_offset = one.retained.intact_offset
+        has_older_record = offset > intact_offset or (offset < 0 and intact_offset < span.stop)
         if not has_older_record:
-            raise SqlError(
-                "failed", f"the records of {topic.name}-{one.partition} at offset {span.start} were deleted after the query began; run it again"
-            )
+            raise overtaken(f"{topic.name}-{one.partition}", span.start)
 
 
 def _newest(link: Link, topic: Topic, spans: Spans, count: int, since_ms: int | None) -> Spans:

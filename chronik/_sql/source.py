@@ -10,6 +10,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from chronik._formats.schemas import Schema
+from chronik._kafka.gaps import Retained
 
 
 class Range(Struct, frozen=True):
@@ -19,6 +20,12 @@ class Range(Struct, frozen=True):
     log_start_offset: int
     last_stable_offset: int
     high_watermark: int = 0
+    intact_offset: int = 0
+    """Thinning has deleted records below this offset."""
+
+    @property
+    def retained(self) -> Retained:
+        return Retained(self.log_start_offset, max(self.log_start_offset, self.intact_offset))
 
 
 class Topic(Struct, frozen=True):
@@ -36,6 +43,8 @@ class Piece(Struct, frozen=True):
     partition: int
     next_offset: int
     batches: bytes
+    retained: Retained | None = None
+    """The fetch has passed offsets without records, and retention had left this much afterwards."""
 
 
 class Fetched(Struct, frozen=True):

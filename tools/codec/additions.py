@@ -178,12 +178,18 @@ def _held_bytes(request: StructSchema, response: StructSchema) -> Roots:
     return request, _after(response, "results.configs", _own(_field("held_bytes", "int64", 4)), _own(_field("held_for", "string", 4, array=True), 1))
 
 
+def _intact_offsets(request: StructSchema, response: StructSchema) -> Roots:
+    request = _after(request, "topics", _own(_field("include_intact", "bool", 6)))
+    return request, _after(response, "topics.partitions.leader_epoch", _own(_field("intact_offset", "int64", 6, default=-1)))
+
+
 _OWN_FIELDS = {
     "ApiVersionsRequest": _any_order,
     "CreateTopicsRequest": _safe_replicas,
     "AlterShareGroupOffsetsRequest": _job_changes,
     "DescribeConfigsRequest": _held_bytes,
     "DescribeShareGroupOffsetsRequest": _job_queries,
+    "ListOffsetsRequest": _intact_offsets,
     "ShareAcknowledgeRequest": _notes,
     "ShareFetchRequest": _share_fetch,
 }

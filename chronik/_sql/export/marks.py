@@ -36,12 +36,18 @@ class Marks:
             return found
 
         topic_id = b"".join(number(name).to_bytes(part.stop - part.start) for name, part in _ID_PARTS.items())
-        return Position(self.topic, topic_id, tuple(map(number, range(count))), number("cluster"))
+        position = Position(self.topic, topic_id, tuple(map(number, range(count))), number("cluster"))
+        if not table.transaction_version(self._name("accepts")):
+            return position
+        return position.accepting({partition: number(f"accepted-{partition}") for partition in range(count)})
 
     def of(self, position: Position) -> list[Transaction]:
         numbers: dict[str | int, int] = {name: int.from_bytes(position.topic_id[part]) for name, part in _ID_PARTS.items()}
         numbers |= {"cluster": position.cluster, "partitions": len(position.offsets)}
         numbers.update(enumerate(position.offsets))
+        numbers["accepts"] = int(bool(position.accepted))
+        if position.accepted:
+            numbers |= {f"accepted-{partition}": position.accepted.get(partition, 0) for partition in range(len(position.offsets))}
         return [Transaction(self._name(part), number) for part, number in numbers.items()]
 
     def _name(self, part: str | int) -> str:

@@ -127,7 +127,7 @@ class Export:
     def _has_shrunk(self, topic: Topic) -> bool:
         now = self._describe()
         starts = zip(topic.ranges, now.ranges, strict=False)
-        return now.id != topic.id or any(then.log_start_offset < later.log_start_offset for then, later in starts)
+        return now.id != topic.id or any(then.retained != later.retained for then, later in starts)
 
     def _spans(self, topic: Topic) -> reading.Spans:
         position = self._lake.position

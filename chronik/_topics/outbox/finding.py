@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets, retained
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import FetchOptions
 from chronik._kafka.client.consuming.fetcher import Fetcher
@@ -27,11 +27,12 @@ class _Header(NamedTuple):
 def find_batch(client: Client, tp: TopicPartition, floor: int, producer: tuple[int, int]) -> bool | None:
     """Whether the partition has a batch of this producer id and epoch at `floor` or later.
 
-    None: records are gone where it may have been. Retention cuts the log's start off, while thinning and compaction leave gaps.
+    None: records are gone where it may have been. The leader knows what retention has deleted, but compaction shows only as a gap.
     """
-    first, end = (list_offsets(client, {tp: which})[tp] for which in (EARLIEST, LATEST))
-    offset = max(floor, first)
-    has_gap = first > floor
+    left = retained(client, [tp])[tp]
+    end = list_offsets(client, {tp: LATEST})[tp]
+    offset = max(floor, left.log_start_offset)
+    has_gap = bool(left.gone_from(floor))
     with Fetcher(client, _UNCOMMITTED) as fetcher:
         while offset < end:
             batches = [one for _, found in fetcher.fetch({tp: offset}) for one in _batches(found.records or b"")]

@@ -32,6 +32,7 @@ from broker.network.stats import NetworkStats
 from broker.node.apis import register_all
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.context import PartitionContext
+from broker.partition.kept import ALL_KEPT
 from broker.security.session import Session
 from broker.serving.broker import QuorumStatus, ReplicaSize
 from broker.settings import broker_settings
@@ -58,6 +59,7 @@ class FakePartition:
         self.batches: list[bytes] = []
         self.high_watermark = 0
         self.log_start_offset = 0
+        self.kept = ALL_KEPT
         self.leader_epoch = 3
         self.leads = True
         self.auto_commit = True
@@ -72,6 +74,13 @@ class FakePartition:
     @property
     def log_end_offset(self) -> int:
         return len(self.batches)
+
+    @property
+    def intact_offset(self) -> int:
+        return max(self.log_start_offset, self.kept.deleted_end)
+
+    def leadership(self) -> tuple[bool, bool]:
+        return self.leads, self.leads
 
     @property
     def last_stable_offset(self) -> int:

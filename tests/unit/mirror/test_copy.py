@@ -12,6 +12,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.copy_state import PROMOTED, SEALED, CopyState
 from broker.partition.state import encode_command
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.gaps import Retained
 from chronik._kafka.protocol._generated.fetch import PartitionData
 from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch, gap_batch, seal
@@ -65,6 +66,19 @@ def test_gaps_are_kept(gap):
     replica.take(batch(0), batch(1 + gap, 2))
     assert replica.offsets() == [0, gap + 1, gap + 2] and replica.offsets(gap) == [gap + 1, gap + 2]
     assert max(entry.record_count for entry in replica.group.log.all) < 2**31 and replica.pending_reported == 0
+
+
+def test_only_records_that_are_thinned_after_the_copy_began_are_a_warning():
+    replica = Mirrored()
+
+    def fetched(offset, intact_offset):
+        if replica.copy.needs_retained(PartitionData(records=batch(offset))):
+            replica.copy.note_retained(Retained(0, intact_offset))
+        replica.take(batch(offset))
+        return replica.partition.copy_state.warning
+
+    assert [fetched(offset, 9) for offset in (0, 4, 9, 12)] == [""] * 4
+    assert fetched(20, 20) == "the source deleted the finished jobs among offsets 13 to 19 before they were copied"
 
 
 def test_the_log_starts_inside_a_batch():

@@ -28,6 +28,7 @@ def test_kept_offsets_behave_like_a_set(seed):
     model = {offset for first, stop in zip([*bounds[::2], 40], [*bounds[1::2], 50], strict=True) for offset in range(first, stop)}
     kept = decode_command(encode_command(Kept.of(3, 40, bounds)))
     assert decode_state(StateEncoder().encode(empty_state()._replace(kept=kept))).kept == kept
+    assert kept.deleted_end == max(set(range(50)) - model, default=-1) + 1
     for _ in range(100):
         first, stop = random.choices(range(50), k=2)
         expected = sorted(model.intersection(range(first, stop)))

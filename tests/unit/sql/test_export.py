@@ -13,9 +13,11 @@ from deltalake import DeltaTable, write_deltalake
 from obstore.store import LocalStore
 
 from chronik._kafka.records.reader import Record
+from chronik._sql import reading
 from chronik._sql.errors import GapError, SqlError
 from chronik._sql.export import files, rounds
 from chronik._sql.export.files import merge_target
+from chronik._sql.position import Position
 from tests.delta_reader import live_files, read_rows
 from tests.unit.sql.scene import KilledError, Scene
 
@@ -191,6 +193,60 @@ def test_records_that_are_deleted_during_a_round_are_a_gap(scene):
     scene.source.fetch = late_fetch
     with pytest.raises(GapError, match="offsets 1 to 1"):
         scene.export({"n": 1}, {"n": 2})
+
+
+def produce_singly(source, numbers):
+    for n in numbers:
+        source.produce("t", {"n": n})
+
+
+def test_thinned_records_are_a_gap(scene):
+    scene.export({"n": 0})
+    produce_singly(scene.source, range(1, 5))
+    scene.source.partitions["t"][0].thin(4, kept={0, 2})
+    with pytest.raises(GapError, match="finished jobs among offsets 1 to 3 of partition 0"):
+        scene.export()
+    scene.export(skips_gap=True)
+    scene.export({"n": 5})
+    assert (scene.rows("n"), len(scene.warnings)) == ([0, 2, 4, 5], 1)
+
+
+def test_records_that_are_thinned_during_a_round_are_a_gap(scene):
+    scene.export({"n": 0})
+    produce_singly(scene.source, range(1, 4))
+    fetch = scene.source.fetch
+
+    def late_fetch(*arguments):
+        scene.source.partitions["t"][0].thin(3, kept={0})
+        return fetch(*arguments)
+
+    scene.source.fetch = late_fetch
+    with pytest.raises(GapError, match="offsets 1 to 2"):
+        scene.export()
+
+
+@pytest.mark.parametrize("is_thinned_again", [False, True])
+def test_an_export_that_began_among_kept_records_goes_on_there(scene, monkeypatch, is_thinned_again):
+    monkeypatch.setattr(rounds, "COMMIT_BYTES", 1)
+    monkeypatch.setattr(reading, "FIRST_CHUNK_RECORDS", 1)
+    produce_singly(scene.source, range(9))
+    log = scene.source.partitions["t"][0]
+    log.thin(6, kept={0, 3})
+
+    def die():
+        raise KilledError
+
+    with pytest.raises(KilledError):
+        scene.export(on_commit=die)
+    position = scene.lake.position
+    assert (position.offsets, position.accepted, Position.parse(str(position))) == ((1, 0), {0: 6}, position)
+    if is_thinned_again:
+        log.thin(8, kept={0, 3})
+        with pytest.raises(GapError, match="offsets 1 to 7"):
+            scene.export()
+    else:
+        scene.export()
+        assert (scene.rows("n"), scene.lake.position.accepted) == ([0, 3, 6, 7, 8], {})
 
 
 def test_since_is_only_for_a_new_table(scene):

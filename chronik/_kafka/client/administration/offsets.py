@@ -7,7 +7,14 @@ from collections.abc import Iterable, Mapping
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import check_leader
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
+from chronik._kafka.gaps import Retained
+from chronik._kafka.protocol._generated.list_offsets import (
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    ListOffsetsTopic,
+)
 
 EARLIEST, LATEST = -2, -1
 
@@ -17,21 +24,30 @@ def list_offsets(client: Client, wanted: Mapping[TopicPartition, int], isolation
 
     LATEST is the high watermark; with isolation 1 (read_committed) the last stable offset.
     """
+    return {tp: one.offset for tp, one in _ask(client, wanted, isolation).items()}
 
-    def attempt() -> dict[TopicPartition, int]:
-        found: dict[TopicPartition, int] = {}
+
+def retained(client: Client, tps: Iterable[TopicPartition]) -> dict[TopicPartition, Retained]:
+    """Ask what retention has deleted of these partitions, at their starts or inside."""
+    return {tp: Retained.of(one) for tp, one in _ask(client, dict.fromkeys(tps, EARLIEST), include_intact=True).items()}
+
+
+def _ask(
+    client: Client, wanted: Mapping[TopicPartition, int], isolation: int = 0, include_intact: bool = False
+) -> dict[TopicPartition, ListOffsetsPartitionResponse]:
+    def attempt() -> dict[TopicPartition, ListOffsetsPartitionResponse]:
+        found: dict[TopicPartition, ListOffsetsPartitionResponse] = {}
         for node, tps in client.leaders(wanted).items():
             topics: dict[str, ListOffsetsTopic] = {}
             for name, number in tps:
                 asked = ListOffsetsPartition(partition_index=number, timestamp=wanted[name, number])
                 topics.setdefault(name, ListOffsetsTopic(name=name)).partitions.append(asked)
-            answer = client.broker(node).ask(
-                ListOffsetsRequest(replica_id=-1, isolation_level=isolation, topics=list(topics.values())), ListOffsetsResponse
-            )
+            request = ListOffsetsRequest(replica_id=-1, isolation_level=isolation, topics=list(topics.values()), include_intact=include_intact)
+            answer = client.broker(node).ask(request, ListOffsetsResponse)
             for topic in answer.topics:
                 for partition in topic.partitions:
                     check_leader(partition.error_code, f"offsets of {topic.name}-{partition.partition_index}")
-                    found[topic.name, partition.partition_index] = partition.offset
+                    found[topic.name, partition.partition_index] = partition
         return found
 
     return client.retry(attempt)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from struct import Struct
 
-from chronik._kafka.protocol.errors import bad_length, too_many, truncated
+from chronik._kafka.protocol.errors import bad_length, bad_tag, too_many, truncated
 from chronik._kafka.protocol.message import UNSET, Message, Structure
-from chronik._kafka.protocol.primitives import Buffer, read_string_length, read_uvarint, skip_tagged_fields, write_uvarint
+from chronik._kafka.protocol.primitives import Buffer, read_string_length, read_uvarint, skip_tagged_fields, write_tag, write_uvarint
 
 _new = object.__new__
 _ZERO_UUID = bytes(16)
+_S_t = Struct(">?")
 _S_h = Struct(">h")
 _S_i = Struct(">i")
 _S_iB = Struct(">iB")
@@ -19,13 +20,12 @@ _S_ibi = Struct(">ibi")
 _S_ihqq = Struct(">ihqq")
 _S_ihqqi = Struct(">ihqqi")
 _S_ihqqiB = Struct(">ihqqiB")
-_S_ihqqix = Struct(">ihqqix")
 _S_ii = Struct(">ii")
 _S_iiq = Struct(">iiq")
 _S_iiqB = Struct(">iiqB")
 _S_iiqx = Struct(">iiqx")
 _S_iq = Struct(">iq")
-_S_ix = Struct(">ix")
+_S_q = Struct(">q")
 
 
 class ListOffsetsPartition(Structure):
@@ -67,7 +67,7 @@ class ListOffsetsTopic(Structure):
 
 
 class ListOffsetsRequest(Message):
-    __slots__ = ("replica_id", "isolation_level", "topics", "timeout_ms")
+    __slots__ = ("replica_id", "isolation_level", "topics", "include_intact", "timeout_ms")
 
     api_key = 2
     min_version = 1
@@ -77,6 +77,7 @@ class ListOffsetsRequest(Message):
     replica_id: int
     isolation_level: int
     topics: list[ListOffsetsTopic]
+    include_intact: bool
     timeout_ms: int
 
     def __init__(
@@ -85,16 +86,18 @@ class ListOffsetsRequest(Message):
         replica_id: int = 0,
         isolation_level: int = 0,
         topics: list[ListOffsetsTopic] = UNSET,
+        include_intact: bool = False,
         timeout_ms: int = 0,
     ) -> None:
         self.replica_id = replica_id
         self.isolation_level = isolation_level
         self.topics = [] if topics is UNSET else topics
+        self.include_intact = include_intact
         self.timeout_ms = timeout_ms
 
 
 class ListOffsetsPartitionResponse(Structure):
-    __slots__ = ("partition_index", "error_code", "old_style_offsets", "timestamp", "offset", "leader_epoch")
+    __slots__ = ("partition_index", "error_code", "old_style_offsets", "timestamp", "offset", "leader_epoch", "intact_offset")
 
     partition_index: int
     error_code: int
@@ -102,6 +105,7 @@ class ListOffsetsPartitionResponse(Structure):
     timestamp: int
     offset: int
     leader_epoch: int
+    intact_offset: int
 
     def __init__(
         self,
@@ -112,6 +116,7 @@ class ListOffsetsPartitionResponse(Structure):
         timestamp: int = -1,
         offset: int = -1,
         leader_epoch: int = -1,
+        intact_offset: int = -1,
     ) -> None:
         self.partition_index = partition_index
         self.error_code = error_code
@@ -119,6 +124,7 @@ class ListOffsetsPartitionResponse(Structure):
         self.timestamp = timestamp
         self.offset = offset
         self.leader_epoch = leader_epoch
+        self.intact_offset = intact_offset
 
 
 class ListOffsetsTopicResponse(Structure):
@@ -215,6 +221,7 @@ def _decode_list_offsets_request_v1(buffer, position, size):
     item.replica_id = replica_id
     item.isolation_level = 0
     item.topics = topics
+    item.include_intact = False
     item.timeout_ms = 0
     return item, position
 
@@ -258,6 +265,7 @@ def _decode_list_offsets_request_v2(buffer, position, size):
     item.replica_id = replica_id
     item.isolation_level = isolation_level
     item.topics = topics
+    item.include_intact = False
     item.timeout_ms = 0
     return item, position
 
@@ -327,6 +335,7 @@ def _decode_list_offsets_request_v4(buffer, position, size):
     item.replica_id = replica_id
     item.isolation_level = isolation_level
     item.topics = topics
+    item.include_intact = False
     item.timeout_ms = 0
     return item, position
 
@@ -426,12 +435,30 @@ def _decode_list_offsets_request_v6(buffer, position, size):
         raise bad_length("ListOffsetsRequest.topics", position, -1)
     _tags = buffer[position]
     position += 1
+    include_intact = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("ListOffsetsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("ListOffsetsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                include_intact = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ListOffsetsRequest.include_intact", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(ListOffsetsRequest)
     item.replica_id = replica_id
     item.isolation_level = isolation_level
     item.topics = topics
+    item.include_intact = include_intact
     item.timeout_ms = 0
     return item, position
 
@@ -471,7 +498,18 @@ def _encode_list_offsets_request_v6(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_list_offsets_topic_list_v6(out, _items)
-    out.append(0)
+    if item.include_intact:
+        _count = 0
+        _section = bytearray()
+        if item.include_intact:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_intact)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 def _decode_list_offsets_request_v10(buffer, position, size):
@@ -488,12 +526,30 @@ def _decode_list_offsets_request_v10(buffer, position, size):
         raise bad_length("ListOffsetsRequest.topics", position, -1)
     timeout_ms, _tags = _S_iB.unpack_from(buffer, position)
     position += 5
+    include_intact = False
     if _tags:
-        position = skip_tagged_fields(buffer, position - 1, size)
+        if _tags > 127:
+            _tags, position = read_uvarint(buffer, position - 1)
+        if _tags * 2 > size - position:
+            raise too_many("ListOffsetsRequest's tagged fields", position, _tags, size - position)
+        for _ in range(_tags):
+            _tag, position = read_uvarint(buffer, position)
+            _length, position = read_uvarint(buffer, position)
+            _tag_end = position + _length
+            if _tag_end > size:
+                raise truncated("ListOffsetsRequest's tagged fields", position, _length, size - position)
+            if _tag == 10000:
+                include_intact = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ListOffsetsRequest.include_intact", position, _tag_end)
+            else:
+                position = _tag_end
     item = _new(ListOffsetsRequest)
     item.replica_id = replica_id
     item.isolation_level = isolation_level
     item.topics = topics
+    item.include_intact = include_intact
     item.timeout_ms = timeout_ms
     return item, position
 
@@ -508,7 +564,19 @@ def _encode_list_offsets_request_v10(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_list_offsets_topic_list_v6(out, _items)
-    out += _S_ix.pack(item.timeout_ms)
+    out += _S_i.pack(item.timeout_ms)
+    if item.include_intact:
+        _count = 0
+        _section = bytearray()
+        if item.include_intact:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_intact)
+            write_tag(_section, 10000, _body)
+        write_uvarint(out, _count)
+        out += _section
+    else:
+        out.append(0)
 
 
 ListOffsetsRequest._decoders = (
@@ -555,6 +623,7 @@ def _decode_list_offsets_partition_response_list_v1(buffer, position, size, coun
         item.timestamp = timestamp
         item.offset = offset
         item.leader_epoch = -1
+        item.intact_offset = -1
         append(item)
     return items, position
 
@@ -665,6 +734,7 @@ def _decode_list_offsets_partition_response_list_v4(buffer, position, size, coun
         item.timestamp = timestamp
         item.offset = offset
         item.leader_epoch = leader_epoch
+        item.intact_offset = -1
         append(item)
     return items, position
 
@@ -745,8 +815,25 @@ def _decode_list_offsets_partition_response_list_v6(buffer, position, size, coun
     for _ in range(count):
         partition_index, error_code, timestamp, offset, leader_epoch, _tags = _S_ihqqiB.unpack_from(buffer, position)
         position += 27
+        intact_offset = -1
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("ListOffsetsPartitionResponse's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("ListOffsetsPartitionResponse's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    intact_offset = _S_q.unpack_from(buffer, position)[0]
+                    position += 8
+                    if position != _tag_end:
+                        raise bad_tag("ListOffsetsPartitionResponse.intact_offset", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(ListOffsetsPartitionResponse)
         item.partition_index = partition_index
         item.error_code = error_code
@@ -754,6 +841,7 @@ def _decode_list_offsets_partition_response_list_v6(buffer, position, size, coun
         item.timestamp = timestamp
         item.offset = offset
         item.leader_epoch = leader_epoch
+        item.intact_offset = intact_offset
         append(item)
     return items, position
 
@@ -819,8 +907,20 @@ def _decode_list_offsets_response_v6(buffer, position, size):
 
 
 def _encode_list_offsets_partition_response_list_v6(out, items):
-    _pack = _S_ihqqix.pack
-    out += b"".join([_pack(item.partition_index, item.error_code, item.timestamp, item.offset, item.leader_epoch) for item in items])
+    for item in items:
+        out += _S_ihqqi.pack(item.partition_index, item.error_code, item.timestamp, item.offset, item.leader_epoch)
+        if item.intact_offset != -1:
+            _count = 0
+            _section = bytearray()
+            if item.intact_offset != -1:
+                _count += 1
+                _body = bytearray()
+                _body += _S_q.pack(item.intact_offset)
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_list_offsets_topic_response_list_v6(out, items):
