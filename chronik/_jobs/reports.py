@@ -89,9 +89,10 @@ class JobLoss:
 
 @dataclass(frozen=True)
 class JobLosses:
-    """The unfinished jobs and open letters that a change drops. `uncounted`: why there may be more."""
+    """The unfinished jobs and open letters that a change drops. `uncounted`: why there may be more. Unless it `is_certain`, it may drop fewer."""
 
     unfinished_jobs: int
     open_letters: int
     queues: list[JobLoss]
     uncounted: list[str]
+    is_certain: bool = True

@@ -2,6 +2,12 @@
 
 UNREAD_MS = 100 * 365 * 86_400_000
 """As its retention.ms, this marks a topic that keeps everything until a group reads it."""
+RETENTION_HOLD = "share.retention.hold.enable"
+"""This setting of a group keeps retention from deleting its unfinished jobs."""
+TOPIC_GROUP = "share.group.id"
+"""This setting of a topic makes its records jobs of a group that has not read it yet."""
+TAKES_LETTERS = "errors.deadletterqueue.group.enable"
+"""This setting makes a topic a dead-letter topic."""
 PAUSED_TOPICS = "share.paused.topics"
 """This setting of a group lists the topics that deliver no jobs to it."""
 ALL_TOPICS = "*"

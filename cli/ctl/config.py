@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from cli.ctl.command import Answer, Session, command, pairs, usage
+from cli.ctl.consequences import Yes, confirm_losses
 from cli.ctl.exits import warn
 from cli.ctl.output import table
 
@@ -40,30 +42,45 @@ def show(
 
 @command(app, "set")
 def set_config(
-    session: Session, kind: Kind, name: Name, settings: Annotated[list[str], typer.Argument(help="name=value.", show_default=False)]
+    session: Session, kind: Kind, name: Name, settings: Annotated[list[str], typer.Argument(help="name=value.", show_default=False)], yes: Yes = False
 ) -> Answer:
     """Change settings. All of them are changed, or none."""
     _check_kind(kind)
     new = pairs(settings, "setting")
-    from chronik._kafka.client.administration import topics
-
     with session.kafka() as client:
-        topics.change_settings(client, kind, name, new)
-    return Answer({"kind": kind, "name": name, "set": new}, [f"{kind} {name}: {key}={value}" for key, value in new.items()])
+        losses = change_settings(session, client, kind, name, new, (), yes)
+    return Answer({"kind": kind, "name": name, "set": new, **losses}, [f"{kind} {name}: {key}={value}" for key, value in new.items()])
 
 
 @command(app, "unset")
 def unset_config(
-    session: Session, kind: Kind, name: Name, settings: Annotated[list[str], typer.Argument(help="Names of settings.", show_default=False)]
+    session: Session,
+    kind: Kind,
+    name: Name,
+    settings: Annotated[list[str], typer.Argument(help="Names of settings.", show_default=False)],
+    yes: Yes = False,
 ) -> Answer:
     """Put settings back to their defaults."""
     _check_kind(kind)
-    from chronik._kafka.client.administration import topics
-
     with session.kafka() as client:
         warn_of_unknown(client, kind, name, settings)
-        topics.change_settings(client, kind, name, {}, settings)
-    return Answer({"kind": kind, "name": name, "unset": settings}, [f"{kind} {name}: {key} has its default" for key in settings])
+        losses = change_settings(session, client, kind, name, {}, settings, yes)
+    return Answer({"kind": kind, "name": name, "unset": settings, **losses}, [f"{kind} {name}: {key} has its default" for key in settings])
+
+
+def change_settings(
+    session: Session, client: Client, kind: str, name: str, new: Mapping[str, str], unset: Sequence[str], yes: bool
+) -> dict[str, Any]:
+    """Change settings after a warning of the jobs that this may drop. Returns the JSON field with their counts."""
+    from chronik._jobs.client.setting_losses import setting_losses
+    from chronik._kafka.client.administration import topics
+
+    losses = setting_losses(client, kind, name, {**new, **dict.fromkeys(unset)})
+    if losses.queues or losses.uncounted:
+        topics.change_settings(client, kind, name, new, unset, validate_only=True)  # a change that is refused drops nothing
+    field = confirm_losses(session, losses, f"Change the settings of {kind} {name}?", yes, always_asks=False)
+    topics.change_settings(client, kind, name, new, unset)
+    return field
 
 
 def warn_of_unknown(client: Client, kind: str, name: str, unset: list[str]) -> None:

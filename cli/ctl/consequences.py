@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from cli.ctl.command import Session
 from cli.ctl.exits import warn
 from cli.terminal import ONE_LINE, shown
+
+if TYPE_CHECKING:
+    from chronik._jobs.reports import JobLosses
 
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
@@ -26,3 +29,13 @@ def confirm_consequences(session: Session, consequences: Sequence[str], question
     can_ask = sys.stdin is not None and sys.stdin.isatty()
     if always_asks or (consequences and can_ask):
         session.confirm(question, yes)
+
+
+def confirm_losses(session: Session, losses: JobLosses, question: str, yes: bool, *, always_asks: bool) -> dict[str, Any]:
+    """Call `confirm_consequences` for these losses, and return their field for the command's JSON."""
+    from dataclasses import asdict
+
+    from chronik._jobs.client.losses import loss_lines
+
+    confirm_consequences(session, loss_lines(losses), question, yes, always_asks=always_asks)
+    return {"losses": asdict(losses)}

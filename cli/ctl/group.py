@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -12,9 +12,6 @@ from cli.ctl.hot_keys import hot_key_line, hottest, read_hot_key
 from cli.ctl.lag import REASONS, of_group, waiting_lines
 from cli.ctl.output import counted, table
 from cli.ctl.times import duration
-
-if TYPE_CHECKING:
-    pass
 
 app = typer.Typer(help="Manage consumer groups and offsets.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -203,20 +200,20 @@ def delete(
     session: Session,
     name: Name,
     topic: Annotated[list[str] | None, typer.Option("--topic", help="Only take this topic out of the group, with its unfinished jobs.")] = None,
+    settings: Annotated[bool, typer.Option("--settings", help="Remove the group's settings, too.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> Answer:
-    """Delete a group with its offsets.
+    """Delete a group with its offsets, unfinished jobs and open dead letters.
 
     Its consumers must be stopped; with --topic, only those of that topic.
     """
-    from chronik._kafka.client.administration import groups
-    from cli.ctl.group_topics import take_out
+    from cli.ctl.group_deletion import delete_group, take_out
 
     if topic and len(topic) > 1:
         raise usage("take out one topic at a time")
+    if topic and settings:
+        raise usage("with --topic, the group stays, and needs its settings; leave out --settings")
     with session.kafka() as client:
         if topic:
             return take_out(session, client, name, topic[0], yes)
-        session.confirm(f"Delete group {name} with its offsets?", yes)
-        groups.delete(client, name)
-    return Answer({"deleted": name}, [f"deleted group {name}"])
+        return delete_group(session, client, name, settings, yes)

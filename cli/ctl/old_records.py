@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from chronik._jobs.client.losses import record_losses
 from chronik._kafka.client.administration import partitions
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets, offsets_from_time
 from cli.ctl.command import Answer, CommandError, Exit, Session
+from cli.ctl.consequences import confirm_losses
 from cli.ctl.output import counted, table
 from cli.ctl.times import local_now, parse_time
 
@@ -30,8 +32,10 @@ def delete_old_records(session: Session, topic: str, numbers: list[int] | None, 
             wanted = offsets_from_time(client, places, time_ms)
         starts = {place: max(wanted[place], firsts[place]) for place in places}
         total = sum(starts[place] - firsts[place] for place in places)
-        if total:
-            session.confirm(f"Delete up to {counted(total, 'record')} of {topic}?", yes)
-            partitions.delete_records(client, topic, {place[1]: start for place, start in starts.items() if start > firsts[place]})
+        stops = {place[1]: start for place, start in starts.items() if start > firsts[place]}
+        question = f"Delete up to {counted(total, 'record')} of {topic}?"
+        losses = confirm_losses(session, record_losses(client, topic, stops), question, yes, always_asks=bool(stops))
+        if stops:
+            partitions.delete_records(client, topic, stops)
     rows = [{"partition": one[1], "first_offset": starts[one], "end_offset": ends[one], "deleted": starts[one] - firsts[one]} for one in places]
-    return Answer({"topic": topic, "partitions": rows}, table(rows, COLUMNS))
+    return Answer({"topic": topic, "partitions": rows, **losses}, table(rows, COLUMNS))

@@ -9,7 +9,8 @@ import typer
 from chronik._values.size import size_text
 from cli.ctl import complete
 from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, Session, command, pairs, usage
-from cli.ctl.config import warn_of_unknown
+from cli.ctl.config import change_settings, warn_of_unknown
+from cli.ctl.consequences import Yes, confirm_losses
 from cli.ctl.output import counted, table
 
 app = typer.Typer(help="Manage topics.", rich_markup_mode=None, no_args_is_help=True)
@@ -112,6 +113,7 @@ def alter(
     partitions: Annotated[int | None, typer.Option("--partitions", "-p", help="New number of partitions, larger than now.", min=1)] = None,
     config: ConfigFlag = None,
     unset: Annotated[list[str] | None, typer.Option("--unset", help="A setting to put back to its default; may be repeated.")] = None,
+    yes: Yes = False,
 ) -> Answer:
     """Add partitions, or change settings."""
     settings = pairs(config, "--config")
@@ -123,13 +125,13 @@ def alter(
         client.topic(name)
         if unset:
             warn_of_unknown(client, "topic", name, unset)
-        if settings or unset:
-            topics.change_settings(client, "topic", name, settings, unset or ())
+        losses = change_settings(session, client, "topic", name, settings, unset or (), yes) if settings or unset else {}
         if partitions is not None:
             topics.add_partitions(client, name, partitions)
     changes = [f"{partitions} partitions"] if partitions is not None else []
     changes += [f"{key}={value}" for key, value in settings.items()] + [f"{key} has its default" for key in unset or ()]
-    return Answer({"topic": name, "partitions": partitions, "set": settings, "unset": unset or []}, [f"changed topic {name}: {', '.join(changes)}"])
+    data = {"topic": name, "partitions": partitions, "set": settings, "unset": unset or [], **losses}
+    return Answer(data, [f"changed topic {name}: {', '.join(changes)}"])
 
 
 @command(app, "delete")
@@ -142,14 +144,15 @@ def delete(
 
     `topic list --deleted` shows which ones can be restored, and for how long.
     """
+    from chronik._jobs.client.losses import topic_losses
     from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         for name in names:
             client.topic(name)
-        session.confirm(f"Delete {', '.join(names)} with all records?", yes)
+        losses = confirm_losses(session, topic_losses(client, names), f"Delete {', '.join(names)} with all records?", yes, always_asks=True)
         topics.delete(client, names)
-    return Answer({"deleted": names}, [f"deleted topic {name}" for name in names])
+    return Answer({"deleted": names, **losses}, [f"deleted topic {name}" for name in names])
 
 
 @command(app, "delete-records")
@@ -181,10 +184,16 @@ def undelete(
     name: Annotated[str, typer.Argument(help="Name of the deleted topic.", show_default=False)],
     topic_id: Annotated[str, typer.Option("--id", help="Its id, if several topics of this name were deleted. Default: the last one.")] = "",
     replace: Annotated[bool, typer.Option("--replace", help="Delete a new topic of this name in the same step.")] = False,
+    yes: Yes = False,
 ) -> Answer:
     """Restore a deleted topic, with its records, settings and committed offsets."""
     wanted = {"name": name, **({"topic_id": topic_id} if topic_id else {}), **({"replace": True} if replace else {})}
-    row = session.admin().post("/admin/topics/undelete", wanted)
+    losses = {}
+    if replace:
+        from cli.ctl.watched_losses import watched_losses
+
+        losses = confirm_losses(session, watched_losses(session, name), f"Replace the present topic {name}?", yes, always_asks=False)
+    row = session.admin().post("/admin/topics/undelete", wanted) | losses
     lines = [f"restored topic {name}: {counted(row['partitions'], 'partition')}"]
     if away := row.get("without_leader"):
         text = f"partitions {', '.join(map(str, away))} have no leader yet, because most of their replicas are away or lost"

@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from argparse import Namespace
 
+from chronik._jobs.client.setting_losses import setting_losses
 from chronik._kafka.client.administration import topics, users
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.security.credentials import ITERATIONS, SHA_256, SHA_512
-from cli.standins.options import Options, connect, pairs
+from cli.standins.options import Options, connect, pairs, warn_of
 
 _KINDS = {"topics": "topic", "brokers": "broker", "groups": "group", "users": "user"}
 
@@ -42,7 +43,9 @@ def run(name: str, arguments: list[str]) -> None:
         if kind == "user":
             _set_passwords(client, entity, new)
         else:
+            losses = setting_losses(client, kind, entity, {**new, **dict.fromkeys(unset)})
             topics.change_settings(client, kind, entity, new, unset)
+            warn_of(losses)
         print(f"Completed updating config for {kind} {entity}.")
 
 

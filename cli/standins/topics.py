@@ -6,12 +6,13 @@ import base64
 import re
 from argparse import Namespace
 
+from chronik._jobs.client.losses import topic_losses
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
-from cli.standins.options import Options, connect, numbers, pairs
+from cli.standins.options import Options, connect, numbers, pairs, warn_of
 
 
 def run(name: str, arguments: list[str]) -> None:
@@ -41,6 +42,7 @@ def run(name: str, arguments: list[str]) -> None:
             elif given.action == "alter":
                 topics.add_partitions(client, topic.name or "", given.partitions)
             else:
+                warn_of(topic_losses(client, [topic.name or ""]))
                 topics.delete(client, [topic.name or ""])
 
 

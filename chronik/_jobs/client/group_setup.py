@@ -98,6 +98,17 @@ class GroupSetup:
         return f"chronik config set group {self.name} {pairs}"
 
 
+def own_settings(client: Client, group: str) -> list[str]:
+    return [row["name"] for row in topics.settings(client, "group", group) if row["source"] == "group"]
+
+
+def remove_settings(client: Client, group: str, validate_only: bool = False) -> None:
+    """Unset all settings of a deleted group, so that it no longer counts among the groups that have some."""
+    names = own_settings(client, group)
+    if names:
+        topics.change_settings(client, "group", group, {}, names, validate_only)
+
+
 def _create_dead_letters(client: Client, name: str) -> None:
     """Where the brokers cannot hold open letters yet, the topic keeps everything."""
     expiring = {key: value for key, value in DEAD_LETTERS.items() if key != "retention.ms"}

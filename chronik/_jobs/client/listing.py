@@ -12,7 +12,7 @@ from functools import cached_property
 from math import inf
 from typing import Any, NamedTuple, get_args
 
-from chronik._jobs.client.letters import Letter, LetterList
+from chronik._jobs.client.letters import Letter, LetterList, has_states
 from chronik._jobs.client.plans import ACTS_ON, Plan
 from chronik._jobs.client.unfinished import BEGINNING, JobList, ListedJob, Place, Selection
 from chronik._jobs.queries import JobState, headline_of
@@ -84,7 +84,7 @@ class JobListing:
         self._selection = selection
         self._states = states
         self._lists: list[JobList | LetterList] = []
-        self._topics = topics_of(client, group)
+        self._topics = self._find_topics()
         if selection.topic is not None:
             self._check_topic(selection.topic)
 
@@ -138,6 +138,17 @@ class JobListing:
             raise ValueError(f"{action} is for jobs that are {' or '.join(ACTS_ON[action])}, not {' or '.join(self._states)}")
         found = self._letters() if "dead" in states else self._jobs(states)
         return Plan(self._group, action, found.targets())
+
+    def _find_topics(self) -> list[str]:
+        """A deleted group has open letters if their topic was away at the time, or if a release before 0.7.0 has deleted it."""
+        try:
+            return topics_of(self._client, self._group)
+        except RefusedError as error:
+            selection = Selection(topic=self._selection.topic)
+            may_have_letters = error.cause == Cause.NO_GROUP and has_states(self._client, self._group)
+            if not may_have_letters or not LetterList(self._client, self._group, selection).counts():
+                raise
+            return []
 
     def _check_topic(self, topic: str) -> None:
         """A topic that the group no longer reads may still have letters."""

@@ -7,6 +7,7 @@ from typing import Any
 from fastapi import APIRouter, Response
 from pydantic import BaseModel
 
+from chronik._jobs.client.group_setup import remove_settings
 from chronik._jobs.client.letters import LetterList
 from chronik._jobs.client.pausing import paused_topics
 from chronik._jobs.client.provisioning import find_topic
@@ -14,7 +15,7 @@ from chronik._jobs.client.unfinished import Place, Selection
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import ClientError
+from chronik._kafka.client.errors import DENIED, ClientError, ignoring
 from chronik._kafka.security.acls import Resource
 from chronik._topics.schedules.states import State, with_manual_run
 from chronik._topics.schedules.store import PREFIX, Look, Store
@@ -123,3 +124,5 @@ def remove(visit: Changing, body: Schedule) -> None:
         topics.delete(client, existing)
     if any(row["group"] == queue for row in groups.all_groups(client)[0]):
         groups.delete(client, queue)
+    with ignoring(*DENIED):  # without the right they stay, as those of any deleted group
+        remove_settings(client, queue)

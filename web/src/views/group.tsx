@@ -7,6 +7,7 @@ import { go, link } from "../router";
 import { type Rights, useSession } from "../session";
 import { Action, DialogButton } from "../ui/forms";
 import { Card, Page, Stats } from "../ui/layout";
+import { Losses } from "../ui/losses";
 import { Empty, Load } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
 import { GroupState, GroupStatus } from "./groups";
@@ -144,6 +145,7 @@ function Actions({ group, partitions, members, may, queue, lag }: Details) {
         <p>
           This deletes <b>{group}</b> with its offsets. Its consumers must be stopped.
         </p>
+        {queue && <Losses of="group" query={{ group }} />}
       </Action>
       <DialogButton label="Reset offsets" look={queue ? undefined : "primary"} allowed={may.includes("read")}>
         {(close) => <Reset group={group} topics={topics} queue={Boolean(queue)} active={members.length > 0} close={close} />}

@@ -4,6 +4,7 @@ import { counted, fromNow, second } from "../format";
 import { link } from "../router";
 import { Action } from "../ui/forms";
 import { Card, Page } from "../ui/layout";
+import { Losses } from "../ui/losses";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, minor, numbers, Table } from "../ui/table";
 import { GroupStatus } from "./groups";
@@ -71,6 +72,7 @@ function Actions({ row: { name, processes, may_run = false, may_remove = false }
         run={() => change("schedule/remove", { name })}
       >
         <p>This deletes its topic, its group and its dead letters. If a process starts it again, it begins anew, without a late run.</p>
+        <Losses of="group" query={{ group: `schedule.${name}` }} />
       </Action>
     </div>
   );

@@ -2,6 +2,7 @@ import { change, useApi } from "../api";
 import { bytes, millis } from "../format";
 import { Action, Input, Select } from "../ui/forms";
 import { Badge, Card } from "../ui/layout";
+import { FieldsWithLosses, Losses } from "../ui/losses";
 import { Load } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 
@@ -20,6 +21,7 @@ export function Settings({ topic, broker, allowed }: { topic?: string; broker?: 
   function actions({ name, value, source, read_only }: Setting) {
     if (read_only) return null;
     const scope = source === "broker" ? broker : "all";
+    const setting = { kind: broker ? "broker" : "topic", owner: broker ?? topic, name };
     const warning = /retention|cleanup/.test(name) ? "This can delete records for good." : "";
     return (
       <span class="row end">
@@ -38,6 +40,7 @@ export function Settings({ topic, broker, allowed }: { topic?: string; broker?: 
                 : "The topic will use the cluster's default."}{" "}
               {warning}
             </p>
+            <Losses of="setting" query={setting} />
           </Action>
         )}
         <Action
@@ -48,7 +51,9 @@ export function Settings({ topic, broker, allowed }: { topic?: string; broker?: 
           submit="Save"
           run={(values) => change(path, { topic, name, ...values })}
         >
-          <Input label="Value" name="value" defaultValue={value ?? ""} hint={warning} />
+          <FieldsWithLosses of="setting" query={(typed) => ({ ...setting, value: typed.value ?? value ?? "" })}>
+            <Input label="Value" name="value" defaultValue={value ?? ""} hint={warning} />
+          </FieldsWithLosses>
           {broker && <Select label="Applies to" name="broker" options={{ all: "All nodes", [broker]: `Node ${broker}` }} initial={scope} />}
         </Action>
       </span>

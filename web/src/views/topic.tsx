@@ -8,6 +8,7 @@ import { type Rights, useSession } from "../session";
 import { firstRows } from "../sql/names";
 import { Action, Input, type Values } from "../ui/forms";
 import { Badge, Card, Page, Stats, Tabs } from "../ui/layout";
+import { FieldsWithLosses, Losses } from "../ui/losses";
 import { Load, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
 import { GroupList } from "./groups";
@@ -131,6 +132,7 @@ function DeleteTopic({ topic, allowed }: { topic: string; allowed: boolean }) {
       <p>
         This deletes <b>{topic}</b> with all its records.
       </p>
+      <Losses of="topic" query={{ topic }} />
       <Input label="Type its name to confirm" name="name" required />
     </Action>
   );
@@ -147,10 +149,12 @@ function DeleteRecords({ topic, allowed }: { topic: string; allowed: boolean }) 
       <p>
         This deletes records of <b>{topic}</b> for good, also those that a group has not read. With both fields empty, it deletes all.
       </p>
-      <div class="fields">
-        <Input label="Partition" name="partition" pattern="\d+" placeholder="all" />
-        <Input label="Before offset" name="before" pattern="\d+" placeholder="the end" />
-      </div>
+      <FieldsWithLosses of="topic" query={({ partition, before }) => ({ topic, partition: partition || undefined, before: before || undefined })}>
+        <div class="fields">
+          <Input label="Partition" name="partition" pattern="\d+" placeholder="all" />
+          <Input label="Before offset" name="before" pattern="\d+" placeholder="the end" />
+        </div>
+      </FieldsWithLosses>
       <Input label="Type the topic's name to confirm" name="name" required />
     </Action>
   );

@@ -1,14 +1,33 @@
-"""`chronik group delete --topic`: takes one topic out of a group, whose members may go on with its other topics."""
+"""`chronik group delete`: deletes a group, or takes one topic out of a group whose members may go on with its other topics."""
 
 from __future__ import annotations
 
+from chronik._jobs.client.group_setup import own_settings, remove_settings
+from chronik._jobs.client.losses import group_losses
 from chronik._jobs.client.provisioning import UNREAD_RETENTION_MS
+from chronik._jobs.settings import TOPIC_GROUP
 from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.errors import DENIED, ignoring
 from cli.ctl.command import Answer, CommandError, Exit, Session
+from cli.ctl.consequences import confirm_losses
 from cli.ctl.output import counted
 
-TOPIC_GROUP = "share.group.id"
+
+def delete_group(session: Session, client: Client, group: str, with_settings: bool, yes: bool) -> Answer:
+    losses = group_losses(client, group)
+    field = confirm_losses(session, losses, f"Delete group {group} with its offsets?", yes, always_asks=True)
+    if with_settings:
+        remove_settings(client, group, validate_only=True)
+    groups.delete(client, group)
+    text = [f"deleted group {group}"]
+    if with_settings:
+        remove_settings(client, group)
+    elif losses.queues:
+        with ignoring(*DENIED):
+            kept = " ".join(own_settings(client, group))
+            text += [f"Its settings stay for a group of this name. To remove them, run: chronik config unset group {group} {kept}"] if kept else []
+    return Answer({"deleted": group, **field}, text)
 
 
 def take_out(session: Session, client: Client, group: str, topic: str, yes: bool) -> Answer:
@@ -23,13 +42,14 @@ def take_out(session: Session, client: Client, group: str, topic: str, yes: bool
         raise CommandError(Exit.FAILED, f"members of group {group} read topic {topic}; {advice}")
     dropped = sum(row["lag"] or 0 for row in rows)
     loss = counted(dropped, "unfinished job" if is_queue else "unread record")
-    session.confirm(f"Take topic {topic} out of group {group}, and drop {loss}?", yes)
+    question = f"Take topic {topic} out of group {group}, and drop {loss}?"
+    field = confirm_losses(session, group_losses(client, group, topic), question, yes, always_asks=True)
     text = [f"took topic {topic} out of group {group}, and dropped {loss}"]
     if is_queue:
         text += _release(client, group, topic)
     else:
         groups.delete_offsets(client, group, topic, numbers)
-    return Answer({"group": group, "topic": topic, "dropped": dropped}, text)
+    return Answer({"group": group, "topic": topic, "dropped": dropped, **field}, text)
 
 
 def _release(client: Client, group: str, topic: str) -> list[str]:
