@@ -18,6 +18,8 @@ DEDUPLICATION_HEADER = HEADER_PREFIX + "chronik.deliver.once"
 
 The rest tells a copy from a record that has inherited its headers.
 """
+ORIGINAL_HEADER = HEADER_PREFIX + "chronik.original"
+"""Not in Kafka: under `latest`, a copy has the offset of its job here, and is only as new as that."""
 PROGRESS_SUFFIX = ".resent"
 """Until the upgrade to 0.6.0 is finalized, the consumer group with this suffix stores how far a share group's letters are resent."""
 LETTER_HOLD = "errors.deadletterqueue.retention.hold.enable"
@@ -66,6 +68,15 @@ def with_deduplication_id(copy: Record, topic: str, letter: Record, source: tupl
     identity = b"%b %d %d %d" % (*source, letter.offset, letter.timestamp)
     number = int.from_bytes(blake2b(identity, digest_size=7).digest(), "big")
     return copy._replace(headers=(*copy.headers, (DEDUPLICATION_HEADER, f"{number} {copy.timestamp} {topic}".encode())))
+
+
+def with_original_offset(copy: Record, offset: int) -> Record:
+    return copy._replace(headers=(*copy.headers, (ORIGINAL_HEADER, b"%d" % offset)))
+
+
+def original_offset(copy: Record) -> int | None:
+    text = dict(copy.headers).get(ORIGINAL_HEADER) or b""
+    return int(text[:18]) if text.isdigit() else None
 
 
 class Copy(NamedTuple):

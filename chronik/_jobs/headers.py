@@ -48,6 +48,7 @@ HEADERS = {
     "chronik.schedule": Header(_OF_SAME_JOB, "only a schedule writes it"),
     "__dlq.errors.resent.for": _OF_RESEND,
     "__dlq.errors.chronik.deliver.once": _OF_RESEND,
+    "__dlq.errors.chronik.original": _OF_RESEND,
     "__dlq.errors.topic": _OF_LETTER,
     "__dlq.errors.partition": _OF_LETTER,
     "__dlq.errors.offset": _OF_LETTER,

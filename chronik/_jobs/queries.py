@@ -151,6 +151,8 @@ class JobAnswer(msgspec.Struct, frozen=True):
     """Only the answer about one letter has it."""
     lacks_letters: bool = False
     """The leader's dead-letter index has no room for the newest letters."""
+    keeps_latest: bool = False
+    """The group has `latest` in the topic of the query. Only the answer that names `letter_topic` has it."""
     finished: int | None = None
     """An answer with counts covers so many finished records. It is None until the upgrade to 0.7.0 is finalized."""
     position: bytes | None = None

@@ -57,7 +57,10 @@ class JobSummary:
 
 @dataclass(frozen=True)
 class JobOutcome:
-    """The result of an action. `running`: cancelled jobs that a worker held. `missing`: letters that could not be resent, and stay open."""
+    """The result of an action. `running`: cancelled jobs that a worker held. `missing`: letters that could not be resent, and stay open.
+
+    `replaced`: letters that a resend has discarded, because their keys have newer values under `latest`.
+    """
 
     group: str
     action: Action
@@ -67,6 +70,7 @@ class JobOutcome:
     missing: int
     message: str
     remarks: list[str]
+    replaced: int = 0
 
 
 @dataclass(frozen=True)

@@ -191,8 +191,10 @@ def resend(
     text = [f"{'dry run: would send' if dry_run else 'sent'} {counted(done.count, 'dead letter')} back from {topic}"]
     if done.missing:
         text.append(f"left out {counted(len(done.missing), 'letter')}: the record is deleted, or the group no longer reads its topic")
-    data = {"group": name, "topic": topic, "dry_run": dry_run, "sent": done.count, "missing": [one._asdict() for one in done.missing]}
-    return Answer(data, text, Exit.FAILED if done.missing else Exit.OK)
+    text += [f"dry run: would be {remark}" if dry_run else remark for remark in done.remarks()]
+    left_open = [*done.missing, *done.unsure]
+    data = {"group": name, "topic": topic, "dry_run": dry_run, "sent": done.count, "missing": [one._asdict() for one in left_open]}
+    return Answer(data | {"replaced": done.replaced}, text, Exit.FAILED if left_open else Exit.OK)
 
 
 @command(app, "delete")

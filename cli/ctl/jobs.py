@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 Group = Annotated[str, typer.Argument(help="Id of the share group.", show_default=False, autocompletion=complete.groups)]
 Topic = Annotated[list[str] | None, typer.Option("--topic", help="Only this topic.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Count the jobs, and change nothing.")]
+Force = Annotated[bool, typer.Option("--force", help="Under latest, also resend letters after which a newer value may have been deleted.")]
 
 ROWS = 50
 ACTIONS = {"run-now": "run {} now", "cancel": "cancel {}", "resend": "resend {}", "discard": "discard {}"}
@@ -52,6 +53,7 @@ def jobs(
     limit: Annotated[int | None, typer.Option("--limit", help="List at most so many.", min=1, show_default=str(ROWS))] = None,
     decode: Annotated[bool, typer.Option("--decode", help="Print keys and values that name a schema of the registry as JSON.")] = False,
     dry_run: DryRun = False,
+    force: Force = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> Answer:
     """Find and repair the jobs of a queue.
@@ -65,13 +67,15 @@ def jobs(
     action, job = _action_and_job(words or [])
     if action and limit:
         raise usage("--limit is for lists, and an action changes all jobs that match; name one job, or use --key")
+    if force and action != "resend":
+        raise usage("--force is only for resend")
     flags = {"running": running, "retrying": retrying, "delayed": delayed, "waiting": waiting, "dying": dead, "dead": dead}
     states = tuple(state for state in STATES if flags[state])
     selection = _selection(job, _single("--topic", topic), _single("--key", key), _single("--exception", exception))
     with session.kafka() as client:
         board = JobListing(client, group, selection, states or STATES)
         if action:
-            return _act(session, client, _plan(board, action, job), board.hidden, dry_run, yes)
+            return _act(session, client, _plan(board, action, job), board.hidden, dry_run, yes, force)
         if not (states or job or key or exception or limit):
             return job_output.summary(board.summary(), _known_pauses(client, group))
         page = board.page(limit or ROWS)
@@ -124,7 +128,7 @@ def _plan(board: JobListing, action: Action, job: str | None) -> Plan:
     return plan
 
 
-def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_run: bool, yes: bool) -> Answer:
+def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_run: bool, yes: bool, force: bool) -> Answer:
     from dataclasses import asdict
 
     from chronik._jobs.client.plans import ACTS_ON
@@ -138,7 +142,7 @@ def _act(session: Session, client: Client, plan: Plan, hidden: list[str], dry_ru
         if not yes and not sys.stdin.isatty():
             raise usage(f"this would {intent}; repeat it with --yes")
         session.confirm(f"{intent[0].upper()}{intent[1:]}?", yes)
-    outcome = plan.apply(client)
+    outcome = plan.apply(client, force)
     no_match = f"no job matches; nothing was changed. {plan.action} is for jobs that are {' or '.join(ACTS_ON[plan.action])}"
     text = [outcome.message, *outcome.remarks] if plan.size else [no_match]
     should_run = outcome.changed and plan.action in ("run-now", "resend")

@@ -102,3 +102,36 @@ def test_a_group_that_has_never_run_is_counted_and_can_be_deleted(kafka):
     assert "1 unfinished job of group bill" in ctl(kafka, "topic delete orders", code=Exit.USAGE)
     assert counts(kafka, "group delete bill --yes") == (1, 0)
     assert not settings(kafka, "topic", "orders")["share.group.id"]
+
+
+async def test_a_resend_under_latest_undoes_no_newer_value(kafka):
+    handled = []
+    is_mended = False
+
+    @orders.handler(group="index", latest=True)
+    async def index(value, record):
+        if not is_mended:
+            raise chronik.Reject("the index is away")
+        handled.append((record.key, value))
+
+    kafka.create_topic("orders", partitions=1)
+    async with chronik.running(index):
+        for count, key in enumerate(["expired", "gap", "handled", "delayed", "only", "repeated"], 1):
+            await orders.asend("old", key=key, id=f"old-{key}")
+            await kafka.async_wait_for(lambda count=count: len(kafka.records("dlq.index")) == count, PATIENCE_S)
+        await orders.asend("new", key="repeated")
+        await kafka.async_wait_for(lambda: len(kafka.records("dlq.index")) == 7, PATIENCE_S)
+        is_mended = True
+        await orders.asend("old", key="repeated", id="old-repeated")
+        await orders.asend("new", key="delayed", delay=3600)
+        await orders.asend("new", key="handled")
+        await kafka.async_wait_for(lambda: ("handled", "new") in handled, PATIENCE_S)
+        ctl(kafka, "topic delete-records orders --before-offset 2 --yes")
+
+        output = ctl(kafka, "jobs index resend --yes", code=Exit.FAILED)
+        assert "resent 3 jobs" in output and "has a newer value: 3" in output and "may have been deleted: 1" in output
+        assert "resent 1 job" in ctl(kafka, "jobs index resend --force --yes")
+        ctl(kafka, "jobs index run-now --yes")
+        await kafka.async_wait_for(lambda: not kafka.lag("index"), PATIENCE_S)
+    assert dict(handled) == {"expired": "old", "gap": "old", "handled": "new", "delayed": "new", "only": "old", "repeated": "new"}
+    assert len(handled) == 6

@@ -12,7 +12,7 @@ from confluent_kafka import Producer
 import chronik
 from chronik._jobs.client.listing import JobListing
 from chronik._jobs.client.unfinished import Selection
-from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._topics.schedules import ticker
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.states import Run, State, with_manual_run, with_tick
@@ -163,17 +163,19 @@ async def test_a_removed_schedule_leaves_no_job(kafka, store):
         assert JobListing(client, QUEUE, Selection()).page(10).rows == []
 
 
-async def test_a_deleted_group_repeats_at_most_the_last_run_and_a_deleted_topic_comes_back(kafka, store):
+async def test_a_deleted_group_repeats_no_run_and_a_deleted_topic_comes_back(kafka, store):
     dues = []
     report = declared(YEARLY, dues)
     for _ in range(3):
-        last = kafka.tick(report)
+        kafka.tick(report)
         await kafka.async_run(report)
     with client_of(kafka) as client:
         groups.delete(client, QUEUE)
         async with chronik.running(report):
-            await kafka.async_wait_for(lambda: kafka.lag(QUEUE) == 0, WAIT_S)
-            assert dues[3:] in ([], [last])
+            await kafka.async_wait_for(lambda: share_groups.has_jobs(client, QUEUE) and kafka.lag(QUEUE) == 0, WAIT_S)
+            following = await asyncio.to_thread(kafka.tick, report)
+            await kafka.async_wait_for(lambda: following in dues, WAIT_S)
+            assert dues[3:] == [following]
             dues.clear()
             topics.delete(client, [QUEUE])
             await has_rule(kafka, store, f"{YEARLY} in UTC")

@@ -47,7 +47,8 @@ class LetterRequests:
         context = self._context
         check_finalized(context.image(), RELEASE_0_6, _FEATURE)
         name = named if takes_letters(context.image().topics.get(named)) else context.settings(group).dead_letter_topic
-        return JobAnswer(b"", context.wall_time_ms(), False, letter_topic=name)
+        rule = context.settings(group).limits.of(named).keys if named in context.image().topics else None
+        return JobAnswer(b"", context.wall_time_ms(), False, letter_topic=name, keeps_latest=rule is not None and rule.keeps_latest)
 
     async def query(self, group: str, topic: TopicImage, query: JobQuery) -> JobAnswer:
         check_query(query)

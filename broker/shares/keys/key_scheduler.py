@@ -18,6 +18,7 @@ from broker.shares.base.context import KEY_LIMIT
 from broker.shares.base.limits import KeyRule
 from broker.shares.keys.key_queues import KeyQueues, LatestKeyQueues, Longest
 from broker.shares.keys.key_reader import KEYS_PER_COST, KEYS_PER_STEP, read_keys
+from broker.shares.keys.outdated import OutdatedFinder
 from broker.shares.keys.scheduler import Scheduler
 from broker.shares.reading.intake import Intake
 from broker.shares.reading.loader import Loader
@@ -52,6 +53,7 @@ class KeyScheduler(Scheduler):
         super().__init__(ledger)
         self.rule = rule
         self.key_queues = LatestKeyQueues() if rule.keeps_latest else KeyQueues(rule.slots)
+        self._outdated = OutdatedFinder(loader) if rule.keeps_latest else None
         self._group = group
         self._context = loader.context
         self._loader = loader
@@ -85,6 +87,7 @@ class KeyScheduler(Scheduler):
     def close(self) -> None:
         self._is_closed = True
         self.key_queues = KeyQueues()
+        self._outdated = None
         self._count()
         self._loader.is_by_key = False
         self._ledger.schedule_by_offset()
@@ -112,7 +115,7 @@ class KeyScheduler(Scheduler):
         return has_memory and self.key_queues.waiting < WAITING_MAX
 
     def _count(self) -> None:
-        size = self.key_queues.size_bytes
+        size = self.key_queues.size_bytes + (0 if self._outdated is None else self._outdated.values.size_bytes)
         self._context.key_queues_bytes += size - self._counted_bytes
         self._counted_bytes = size
 
@@ -240,7 +243,14 @@ class KeyScheduler(Scheduler):
         runs = [run for run in self._ledger.waiting.between(first, first + KEYS_PER_STEP) if not run.cause]
         if not self.rule.keeps_latest:
             runs = [run for run in runs if run.takes_turn]
-        keys, cost = read_keys(self._group, self._loader, first, runs[-1].stop)
+        stop = runs[-1].stop
+        if self._outdated is not None:
+            if self._outdated.next_offset <= first:
+                return self._outdated.step(first, stop)
+            stop = min(stop, self._outdated.next_offset)
+            if outdated := self._outdated.take(first, stop):
+                return self._finish_outdated(outdated)
+        keys, cost = read_keys(self._group, self._loader, first, stop)
         self._scanned = first + len(keys)
         for run in runs:
             start = max(run.first, first)
@@ -251,6 +261,13 @@ class KeyScheduler(Scheduler):
                 self.key_queues.enter(start, own)
             self._finish_missing(start, own)
         return cost
+
+    def _finish_outdated(self, offsets: list[int]) -> int:
+        """Finish these jobs before they enter a key queue, where they would replace a newer value. The next leader would do the same."""
+        for span in spans_of(offsets):
+            self._ledger.replace(*span)
+        self.free_slots()
+        return len(offsets)
 
     def _sort_due(self, run: Run) -> int:
         """Enqueue the first jobs of a run whose delay has ended, or make them ready if they have kept their slots."""

@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from copy import copy
 
 from chronik._jobs.queries import KEY_BYTES_MAX, short_key
-from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES
+from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import seal
+from chronik._kafka.records.reader import Record, read_batch
 from chronik._kafka.records.record_scan import record_positions, unsigned
 from wal.entry import Buffer
 
@@ -79,6 +80,26 @@ class OpenBatch:
         by_offset = dict(zip(self.offsets[places], keys, strict=True))
         return [by_offset.get(offset) for offset in range(first, stop)]
 
+    @property
+    def is_transactional(self) -> bool:
+        return bool(self._header[5] & TRANSACTIONAL_BIT)
+
+    @property
+    def base_timestamp(self) -> int:
+        return int(self._header[7])
+
+    def keys_and_headers(self, first: int, stop: int) -> list[tuple[int, bytes, bytes]]:
+        """Return the offset, the key and the encoded headers of each record. Raises IndexError or ValueError if a record is malformed."""
+        data = self._data
+        positions = self._positions
+        places = range(bisect_left(self.offsets, first), bisect_left(self.offsets, stop))
+        return [(self.offsets[place], _key(data, positions[place]), _headers(data, positions[place], positions[place + 1])) for place in places]
+
+    def record(self, offset: int) -> Record:
+        """Parse one record whole. Raises RecordError."""
+        encoded, _ = self.take(offset, 1, 0)
+        return next(iter(read_batch(self.build([encoded], 1, offset + 1))))
+
     def build(self, pieces: Sequence[memoryview], count: int, stop: int) -> bytearray:
         """Return an uncompressed batch of `count` taken records, of which the last lies before `stop`."""
         fields = list(self._header)
@@ -88,6 +109,37 @@ class OpenBatch:
         batch = bytearray().join((HEADER.pack(*fields), *pieces))
         seal(batch)
         return batch
+
+
+def header_in(headers: bytes, name: bytes) -> bytes | None:
+    """Return the last value with this name in the encoded headers of a record. Raises IndexError or ValueError if they are malformed."""
+    if name not in headers:
+        return None
+    found = None
+    count, at = unsigned(headers, 0)
+    for _ in range(count >> 1):
+        own_name, at = _field(headers, at)
+        value, at = _field(headers, at)
+        if own_name == name:
+            found = value
+    return found
+
+
+def _field(data: bytes, at: int) -> tuple[bytes, int]:
+    """Return the bytes after a length, and the position after them. Null is returned as empty."""
+    length, at = unsigned(data, at)
+    stop = at if length & 1 else at + (length >> 1)
+    return data[at:stop], stop
+
+
+def _headers(records: bytes, at: int, stop: int) -> bytes:
+    at = unsigned(records, at)[1] + 1  # the length and the attributes
+    for _ in ("timestamp", "offset"):
+        at = unsigned(records, at)[1]
+    for _ in ("key", "value"):
+        length, at = unsigned(records, at)
+        at += 0 if length & 1 else length >> 1
+    return records[at:stop]
 
 
 def _offset_delta(records: bytes, position: int) -> int:

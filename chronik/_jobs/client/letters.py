@@ -140,7 +140,9 @@ class LetterList:
         return jobs
 
 
-def resend(client: Client, group: str, targets: Iterable[Targets], edited: Record | None = None, dry_run: bool = False) -> Resent:
+def resend(
+    client: Client, group: str, targets: Iterable[Targets], edited: Record | None = None, dry_run: bool = False, force: bool = False
+) -> Resent:
     """Run the jobs of those letters again that are still open. `edited` replaces the job of a single letter.
 
     Letters that cannot be sent stay open. If a request had to be repeated, its letters may be missing from the count.
@@ -153,13 +155,18 @@ def resend(client: Client, group: str, targets: Iterable[Targets], edited: Recor
         return result
     if not dry_run:
         check_action(client, group, LetterAction.RESEND, chosen[0])
-    with Resender(client, group, result, dry_run) as resender:
+    with Resender(client, group, result, dry_run, force) as resender:
         for target in chosen:
             for letters in _still_open(client, group, target):
                 sent = resender.send(letters, (target.topic_id, target.partition), edited)
-                closed = target._replace(offsets=joined(range(offset, offset + 1) for offset in sent))
-                result.count += closed.size if dry_run else send_action(client, group, LetterAction.RESEND, [closed]).jobs
+                result.count += _close(client, group, LetterAction.RESEND, target, sent.written, dry_run)
+                result.replaced += _close(client, group, LetterAction.DISCARD, target, sent.replaced, dry_run)
     return result
+
+
+def _close(client: Client, group: str, action: LetterAction, place: Targets, offsets: list[int], dry_run: bool) -> int:
+    closed = place._replace(offsets=joined(range(offset, offset + 1) for offset in offsets))
+    return closed.size if dry_run else send_action(client, group, action, [closed]).jobs
 
 
 def discard(client: Client, group: str, targets: Iterable[Targets]) -> int:

@@ -13,6 +13,7 @@ import msgspec
 
 from chronik._jobs.client import letters
 from chronik._jobs.client.requests import Targets, send_action
+from chronik._jobs.client.resending import Resent
 from chronik._jobs.queries import JobAction
 from chronik._jobs.reports import Action, JobOutcome, State
 from chronik._kafka.client.connection.client import Client
@@ -63,14 +64,13 @@ class Plan:
             raise ValueError("the plan was made for another group or action; make a new one")
         return Plan(group, action, targets)
 
-    def apply(self, client: Client) -> JobOutcome:
+    def apply(self, client: Client, force: bool = False) -> JobOutcome:
         """Send the action. Raises ClientError; some of the jobs may be changed then, and the plan can be applied again."""
         running = 0
-        missing = 0
+        resent = Resent()
         if self.action == "resend":
-            resent = letters.resend(client, self.group, self.targets)
+            resent = letters.resend(client, self.group, self.targets, force=force)
             changed = resent.count
-            missing = len(resent.missing)
         elif self.action == "discard":
             changed = letters.discard(client, self.group, self.targets)
         else:
@@ -78,8 +78,10 @@ class Plan:
             changed = result.jobs
             running = result.running
         message = _DONE[self.action].format(_jobs(changed))
-        remarks = list(self._remarks(self.size - changed - missing, running, missing))
-        return JobOutcome(self.group, self.action, self.size, changed, running, missing, message, remarks)
+        left_open = len(resent.missing) + len(resent.unsure)
+        unchanged = self.size - changed - left_open - resent.replaced
+        remarks = [*resent.remarks(), *self._remarks(unchanged, running, len(resent.missing))]
+        return JobOutcome(self.group, self.action, self.size, changed, running, left_open, message, remarks, resent.replaced)
 
     def _remarks(self, unchanged: int, running: int, missing: int) -> Iterator[str]:
         if running:

@@ -7,11 +7,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import Self
+from typing import NamedTuple, Self
 
 from chronik._jobs.client.provisioning import find_topic
-from chronik._jobs.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_deduplication_id
+from chronik._jobs.client.replaced import Search, search_newer
+from chronik._jobs.client.requests import ask
+from chronik._jobs.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_deduplication_id, with_original_offset
 from chronik._jobs.delays import DELIVER_AT, due_by
+from chronik._jobs.queries import JobQuery
 from chronik._jobs.record_ids import identified
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client
@@ -34,14 +37,37 @@ class Resent:
     count: int = 0
     missing: list[Origin] = field(default_factory=list)
     """These letters were left out: their job's record is deleted, or the group does not read its partition."""
+    replaced: int = 0
+    """So many letters were closed without a copy, because their keys have newer values under `latest`."""
+    unsure: list[Origin] = field(default_factory=list)
+    """These letters were left out, because a newer value of their key may have been deleted."""
     last_place: tuple[str, int, int] | None = None
     """The last copy has this topic, partition and offset."""
+
+    def remarks(self) -> list[str]:
+        """Return the sentences about letters that were not sent because of `latest`."""
+        remarks = []
+        if self.replaced:
+            remarks.append(f"discarded as replaced, because the key has a newer value: {self.replaced}")
+        if self.unsure:
+            advice = "discard them, or send them with `chronik jobs GROUP resend --force`"
+            remarks.append(f"left open, because a newer value of the key may have been deleted: {len(self.unsure)}; {advice}")
+        return remarks
+
+
+class Sent(NamedTuple):
+    """It has the offsets of the letters that are dealt with."""
+
+    written: list[int]
+    replaced: list[int]
 
 
 class Resender:
     """Writes copies for one group, and adds the letters that it leaves out to `result`. A context manager."""
 
-    def __init__(self, client: Client, group: str, result: Resent, dry_run: bool) -> None:
+    def __init__(self, client: Client, group: str, result: Resent, dry_run: bool, force: bool = False) -> None:
+        """With `force`, it also sends the letters that would be `Resent.unsure`."""
+        self._force = force
         self._client = client
         self._group = group
         self._result = result
@@ -58,13 +84,24 @@ class Resender:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def send(self, letters: Iterable[Record], source: tuple[bytes, int] | None = None, edited: Record | None = None) -> list[int]:
-        """Return the offsets of the letters whose jobs are written. With `source`, their topic id and partition, copies get deduplication ids."""
+    def send(self, letters: Iterable[Record], source: tuple[bytes, int] | None = None, edited: Record | None = None) -> Sent:
+        """Write the jobs of these letters. With `source`, their topic id and partition, copies get deduplication ids."""
         now_ms = round(1000 * time.time())
         copies: dict[TopicPartition, dict[object, Record]] = {}
-        sent = []
-        for origin, letter, job in self._jobs(letters, edited):
+        sent = Sent([], [])
+        jobs = list(self._jobs(letters, edited))
+        searches = self._search_newer(jobs) if source is not None and edited is None else {}
+        for origin, letter, job in jobs:
+            search = searches.get(origin[:2])
+            if search is not None and origin.offset in search.replaced:
+                sent.replaced.append(letter.offset)
+                continue
+            if search is not None and origin.offset in search.unsure and not self._force:
+                self._result.unsure.append(origin)
+                continue
             copy = resent(job, self._group)._replace(timestamp=now_ms)
+            if search is not None:
+                copy = with_original_offset(copy, origin.offset)  # a newer value may arrive before the copy does
             has_new_time = edited is not None and dict(edited.headers).get(DELIVER_AT) != dict(letter.headers).get(DELIVER_AT)
             if not has_new_time:
                 copy = due_by(copy, now_ms)  # the job may have been run before its time
@@ -72,11 +109,21 @@ class Resender:
                 copy = with_deduplication_id(copy, origin.topic, letter, source)
             identity = origin.offset, job.key, job.value  # after a failure, a job can have two letters
             copies.setdefault(origin[:2], {}).setdefault(identity, copy)
-            sent.append(letter.offset)
+            sent.written.append(letter.offset)
         if not self._dry_run:
             for tp, own in copies.items():
                 self._result.last_place = (*tp, _write(self._producers, tp, list(own.values())))
         return sent
+
+    def _search_newer(self, jobs: Iterable[tuple[Origin, Record, Record]]) -> dict[TopicPartition, Search]:
+        """Search those partitions in which the group has `latest`."""
+        keys: dict[TopicPartition, dict[int, bytes]] = {}
+        for origin, _, job in jobs:
+            if job.key is not None:
+                keys.setdefault(origin[:2], {})[origin.offset] = job.key
+        names = {topic for topic, _ in keys}
+        with_latest = {name for name in names if ask(self._client, self._group, JobQuery(name, -1, letters=True)).keeps_latest}
+        return {tp: search_newer(self._client, tp, own) for tp, own in keys.items() if tp[0] in with_latest}
 
     def _jobs(self, letters: Iterable[Record], edited: Record | None) -> Iterator[tuple[Origin, Record, Record]]:
         own = [(origin, letter) for letter in letters if (origin := origin_of(letter)) is not None and origin.group == self._group]
@@ -98,7 +145,7 @@ def resend(client: Client, group: str, topic: str, dry_run: bool) -> Resent:
     result = Resent()
     with Resender(client, group, result, dry_run) as resender:
         for number, end_offset, letters in _unsent(client, group, topic):
-            result.count += len(resender.send(letters))
+            result.count += len(resender.send(letters).written)
             if not dry_run:
                 groups.commit(client, group + PROGRESS_SUFFIX, {(topic, number): end_offset})
     return result

@@ -11,9 +11,13 @@ from chronik._jobs.client.provisioning import request_topic
 from chronik._jobs.client.requests import ask
 from chronik._jobs.queries import JobQuery, JobState
 from chronik._jobs.settings import SCHEDULE_PREFIX
+from chronik._kafka.client.administration import share_groups
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
+from chronik._kafka.client.errors import ignoring
 from chronik._kafka.client.producing.producer import Producer
+from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 from chronik._topics.schedules.states import HEADER, State, state_of
 from chronik._topics.times import EPOCH
@@ -46,6 +50,17 @@ class Look(NamedTuple):
 def create_topic(client: Client, name: str) -> None:
     """It names its group, so that a run counts as unfinished before the group has begun to read."""
     request_topic(client, name, 1, TOPIC_SETTINGS | {"share.group.id": name})
+
+
+def skip_runs_of_deleted_group(client: Client, topic: str) -> None:
+    """Let a group that was deleted begin after its runs. Call it before a process joins or ticks.
+
+    The deletion has taken the group's name out of the topic, so no job is left. The end is read first, so it precedes any new tick.
+    """
+    ends = list_offsets(client, {(topic, 0): LATEST})
+    if ends[topic, 0] and not share_groups.has_jobs(client, topic):
+        with ignoring(ErrorCode.NON_EMPTY_GROUP):  # another process has come first
+            share_groups.reset(client, topic, ends)
 
 
 class Store:

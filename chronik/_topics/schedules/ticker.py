@@ -20,7 +20,7 @@ from chronik._topics.errors import explained
 from chronik._topics.rollouts import is_claimed, members_of, rule_mark
 from chronik._topics.schedules.rules import Rule
 from chronik._topics.schedules.states import State, with_rule, with_tick
-from chronik._topics.schedules.store import PREFIX, Look, Store, create_topic
+from chronik._topics.schedules.store import PREFIX, Look, Store, create_topic, skip_runs_of_deleted_group
 
 log = logging.getLogger("chronik")
 
@@ -71,6 +71,8 @@ class Ticker:
     def _attempt(self, client: Client, store: Store, member: str) -> float:
         try:
             ensure_topic(client, self._topic, create_topic)
+            if self.look is None:
+                skip_runs_of_deleted_group(client, self._topic)
             pause_s = self._step(client, store, member)
         except (ClientError, OSError) as error:
             pause_s = self.errors.fail(error, monotonic())

@@ -7,6 +7,7 @@ from datetime import datetime
 
 from chronik._jobs.client.labels import member_name
 from chronik._jobs.dead_letters import RESENT_FOR
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
@@ -14,7 +15,7 @@ from chronik._topics.places import Places
 from chronik._topics.rollouts import rule_mark
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.states import state_of
-from chronik._topics.schedules.store import PREFIX, create_topic
+from chronik._topics.schedules.store import PREFIX, create_topic, skip_runs_of_deleted_group
 from chronik._topics.schedules.ticker import SOON_S, Ticker
 from chronik._topics.threads import Threads
 from chronik._topics.worker import REQUEST_S, Worker, WorkerState
@@ -67,12 +68,16 @@ class TickingWorker(ScheduleWorker):
         super().start(places, threads)
         self._ticker.start(self.link.client(REQUEST_S), self.member)
 
+    def _ensure_group(self, client: Client) -> None:
+        super()._ensure_group(client)
+        skip_runs_of_deleted_group(client, self.handler.topic)
+
     def stop_taking(self) -> None:
         self._ticker.stop()
         super().stop_taking()
 
     async def is_run(self, job: Job) -> bool:
-        """A group that was deleted or reset gets the old runs again. All but the newest are known to be finished."""
+        """A group that was reset gets the old runs again. All but the newest are known to be finished."""
         if not await super().is_run(job):
             return False
         while self._ticker.look is None:

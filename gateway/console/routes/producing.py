@@ -84,6 +84,8 @@ def _resend_letter(client: Client, place: Stored, letter: Record, origin: Origin
     done = letters.resend(client, origin.group, targets)
     if done.missing:
         raise ValueError("the job of this letter is deleted, or its group no longer reads its topic; discard the letter")
+    if done.remarks():
+        raise ValueError(f"this letter was not sent; {done.remarks()[0]}")
     if done.last_place is None:
         raise ValueError("this letter is not open: it was already resent or discarded")
     return answer(Place(*done.last_place)._asdict())
