@@ -102,6 +102,29 @@ def test_the_overview_has_a_queue_with_a_blocked_key_while_other_jobs_succeed(co
         console.sees("ok Share group")
 
 
+def test_dialogs_count_the_jobs_that_they_drop(console, cluster):
+    with client_of(cluster) as client:
+        topics.create(client, "parcels", 1, 1, {})
+        share_groups.reset(client, "packers", {("parcels", 0): 0})
+    send(cluster, "parcels", ("ada", "tea"), ("bob", "cake"), ("zoe", "jam"))
+
+    def counts(page, label, fields, text, within=None):
+        if page:
+            console.open(page)
+        (within or console.page).get_by_role("button", name=label).click()
+        console.fill(fields, console.dialog)
+        expect(console.dialog).to_contain_text(f"This {text} of group packers in parcels")
+        console.photograph(f"losses {label}")
+        console.dialog.get_by_role("button", name="Cancel").click()
+
+    counts("groups/packers", "Delete group", {}, "drops 3 unfinished jobs")
+    counts("topics/parcels/settings", "Delete topic", {}, "drops 3 unfinished jobs")
+    counts(None, "Delete records", {"Partition": "0", "Before offset": "1"}, "drops 1 unfinished job")
+    counts(None, "Edit", {"Value": "1000"}, "may drop 3 unfinished jobs", console.row("retention.bytes").last)
+    with client_of(cluster) as client:
+        topics.delete(client, ["parcels"])
+
+
 def test_an_action_spares_jobs_that_arrive_after_the_count(console, cluster):
     with client_of(cluster) as client:
         for name in ("mails", "texts"):

@@ -1,6 +1,8 @@
 """Each command that drops jobs or open letters counts them first, and what it deletes is gone."""
 
 import json
+import re
+from pathlib import Path
 
 import pytest
 
@@ -13,6 +15,7 @@ from cli.ctl.command import Exit
 from tests.integration.commands import ctl
 from tests.topics.support import PATIENCE_S, client_of, settings
 
+ROOT = Path(__file__).parents[2]
 orders = chronik.Topic("orders", str)
 JOBS = "this drops 3 unfinished jobs of group bill in orders"
 LETTERS = "this drops 2 open dead letters of group bill in dlq.bill"
@@ -135,3 +138,25 @@ async def test_a_resend_under_latest_undoes_no_newer_value(kafka):
         await kafka.async_wait_for(lambda: not kafka.lag("index"), PATIENCE_S)
     assert dict(handled) == {"expired": "old", "gap": "old", "handled": "new", "delayed": "new", "only": "old", "repeated": "new"}
     assert len(handled) == 6
+
+
+async def test_the_runbook_for_a_retired_handler(shop):
+    page = (ROOT / "docs/operations/retire-handler.md").read_text().replace("billing", "bill")
+    count, run_now, resend, *deletions = re.findall(r"^   chronik (.*)", page, re.MULTILINE)
+    assert "2 dead" in ctl(shop, count)
+    assert "made 1 job due" in ctl(shop, f"{run_now} --yes") and "resent 2 jobs" in ctl(shop, f"{resend} --yes")
+    assert [counts(shop, f"{command} --yes") for command in deletions] == [(5, 0), (0, 0)]
+    assert "bill" not in ctl(shop, "group list") + ctl(shop, "topic list") + ctl(shop, "topic describe orders")
+
+
+@pytest.mark.slow
+@pytest.mark.chronik(settings={"chronik.topic.undelete.ms": 600_000})
+async def test_an_undelete_brings_the_jobs_back_and_counts_those_that_it_replaces(shop):
+    ctl(shop, "topic delete orders dlq.bill --yes")
+    await orders.asend("new")
+    ctl(shop, "config set topic orders share.group.id=other")
+    await shop.async_wait_for(lambda: "other" in ctl(shop, "lag", code=None), PATIENCE_S)
+    assert counts(shop, "topic undelete orders --replace") == (1, 0)
+    ctl(shop, "topic undelete dlq.bill")
+    output = ctl(shop, "group delete bill", code=Exit.USAGE)
+    assert JOBS in output and LETTERS in output
