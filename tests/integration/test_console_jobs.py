@@ -7,7 +7,7 @@ from confluent_kafka import ShareConsumer
 from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
-from chronik._kafka.client.administration import share_groups, topics
+from chronik._kafka.client.administration import groups, share_groups, topics
 from tests.integration.console import MARKS, opened
 from tests.integration.jobs import APPLICATION, ENVIRONMENT, HOSTILE, client_of, data, send, shop
 from tests.processes import ProcessCluster, wait_until
@@ -122,6 +122,7 @@ def test_dialogs_count_the_jobs_that_they_drop(console, cluster):
     counts(None, "Delete records", {"Partition": "0", "Before offset": "1"}, "drops 1 unfinished job")
     counts(None, "Edit", {"Value": "1000"}, "may drop 3 unfinished jobs", console.row("retention.bytes").last)
     with client_of(cluster) as client:
+        groups.delete(client, "packers")
         topics.delete(client, ["parcels"])
 
 

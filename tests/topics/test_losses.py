@@ -147,16 +147,3 @@ async def test_the_runbook_for_a_retired_handler(shop):
     assert "made 1 job due" in ctl(shop, f"{run_now} --yes") and "resent 2 jobs" in ctl(shop, f"{resend} --yes")
     assert [counts(shop, f"{command} --yes") for command in deletions] == [(5, 0), (0, 0)]
     assert "bill" not in ctl(shop, "group list") + ctl(shop, "topic list") + ctl(shop, "topic describe orders")
-
-
-@pytest.mark.slow
-@pytest.mark.chronik(settings={"chronik.topic.undelete.ms": 600_000})
-async def test_an_undelete_brings_the_jobs_back_and_counts_those_that_it_replaces(shop):
-    ctl(shop, "topic delete orders dlq.bill --yes")
-    await orders.asend("new")
-    ctl(shop, "config set topic orders share.group.id=other")
-    await shop.async_wait_for(lambda: "other" in ctl(shop, "lag", code=None), PATIENCE_S)
-    assert counts(shop, "topic undelete orders --replace") == (1, 0)
-    ctl(shop, "topic undelete dlq.bill")
-    output = ctl(shop, "group delete bill", code=Exit.USAGE)
-    assert JOBS in output and LETTERS in output

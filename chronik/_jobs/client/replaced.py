@@ -8,6 +8,7 @@ from typing import NamedTuple
 from chronik._jobs.dead_letters import RESENT_FOR
 from chronik._jobs.newest import REMEMBERED_RECORDS, NewestValues
 from chronik._jobs.record_ids import ID_HEADER
+from chronik._kafka.client.administration.offsets import retained
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.partitions import TopicPartition
@@ -38,5 +39,5 @@ def search_newer(client: Client, tp: TopicPartition, keys: Mapping[int, bytes]) 
         wanted = {keys[offset] for offset in keys.keys() - replaced}
         if not wanted:
             break
-    whole_from = reader.first[number]
-    return Search(replaced, {offset for offset in keys.keys() - replaced if offset + 1 < whole_from})
+    intact_offset = retained(client, [tp])[tp].intact_offset
+    return Search(replaced, {offset for offset in keys.keys() - replaced if offset + 1 < intact_offset})
