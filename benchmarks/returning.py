@@ -28,6 +28,8 @@ from benchmarks.systems.security import Security, grant
 
 PARTITIONS = 6
 P99_MAX_S = 1.0
+KAFKA_BACKLOG = {"socket.listen.backlog.size": "4096"}
+"""Kafka's default of 50 overflows, and then the clients wait for TCP's timers instead of the broker."""
 SYSTEMS = {"chronik": Chronik, "kafka": Kafka}
 
 
@@ -64,7 +66,7 @@ def measure_all(options: argparse.Namespace, directory: Path) -> dict[tuple[int,
     for name in options.systems:
         system = SYSTEMS[name](children)
         system.security = security
-        system.settings = KAFKA_SETTINGS if name == "kafka" else {}
+        system.settings = KAFKA_SETTINGS | KAFKA_BACKLOG if name == "kafka" else {}
         context = Context(system, children, directory / name)
         try:
             system.start(context.directory)
