@@ -178,6 +178,9 @@ class Sealed(Protocol):
 
     def segments(self) -> Sequence[SegmentSummary]: ...
 
+    def seal_active(self) -> None:
+        """On a full disk, end the active file where it is, so that it can be rewritten. That borrows the room of one entry from the reserve."""
+
     def scan_job(self, first_index: int, stop_index: int, visit: Visit) -> ScanJob:
         """Read the sealed segments with entries of [first_index, stop_index) only. Skips entries without a payload."""
 

@@ -188,6 +188,10 @@ class Partition:
         return self._marks.local_start_offset
 
     @property
+    def is_disk_full(self) -> bool:
+        return self._context.disk_full()
+
+    @property
     def tier(self) -> TierState:
         return self._marks.tier
 

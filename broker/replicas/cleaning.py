@@ -35,6 +35,8 @@ RATE_MIN = STEP_BYTES / 60
 RETRY_MS = 60_000
 PATIENCE_MS = 120_000
 """When logs have needed compaction for this long without a break, it no longer slows down for clients. It could fall behind for ever."""
+SEALING_MS = 500
+"""After it has asked for a segment to be sealed, it looks again so soon."""
 PARTITIONS_PER_TURN = 500
 THINNED_BYTES = 64 << 20
 """Smaller segments are thinned together, up to this size."""
@@ -179,7 +181,23 @@ class Cleaning:
         counts = self._thinned.get(partition, {})
         files = [File(one.first_offset, one.end_offset, entries_bytes(one), counts.get(one.number)) for one in expired[released:]]
         chosen = next_rewrite(files, partition.kept, THINNED_BYTES)
-        return Scope(released + chosen.stop, 0, 1.0, thins_from=released + chosen.start) if chosen else None
+        if chosen:
+            return Scope(released + chosen.stop, 0, 1.0, thins_from=released + chosen.start)
+        return self._scope_on_full_disk(partition, len(expired)) if partition.is_disk_full else None
+
+    def _scope_on_full_disk(self, partition: Partition, place: int) -> Scope | None:
+        """Thin the segment after the expired ones if half of it is deleted. It gets no further records, so it would never expire or be sealed."""
+        log = partition.group.log
+        segment = log.segments()[place]
+        offsets = self._thinned.get(partition, {}).get(segment.number, segment.end_offset - segment.first_offset)
+        left = partition.kept.count(segment.first_offset, segment.end_offset)
+        if not offsets or 2 * left > offsets or segment.end_offset <= partition.local_start_offset:
+            return None
+        if place < len(log.sealed.segments()):
+            return Scope(place + 1, 0, 1.0, thins_from=place)
+        log.sealed.seal_active()
+        self._next_ms = min(self._next_ms, self._clock.now_ms() + SEALING_MS)
+        return None
 
     def _note_thinned(self, partition: Partition, first_index: int, kept: Kept, done: Callable[[int], None], end_offset: int) -> None:
         """A pass has ended that has thinned the segments from `first_index` on to `kept`."""

@@ -114,7 +114,7 @@ class Background:
         """Work that frees a full disk. It goes before the journal's, which may fail until then."""
         if self._file_refused and self._checkpoints.due and (checkpoint := self._checkpoint_step()) is not None:
             return checkpoint
-        job = self._write_behind.plan_releasing(self._journal)
+        job = self._write_behind.plan_releasing(self._journal) or self._write_behind.plan_sealing(self._journal)
         if job is None:
             return None
         job.headroom = self._store.headroom

@@ -30,6 +30,7 @@ class Sealed:
     wall_ms: Callable[[], int]
     before_rewrite: Callable[[], None]
     rewritten: Callable[[int, bool], None]
+    request_seal: Callable[[], None]
 
     def has_gap_frames(self) -> bool:
         return self.access.ranges and self.files.group in self.access.with_gaps
@@ -39,6 +40,9 @@ class Sealed:
 
     def segments(self) -> Sequence[SegmentSummary]:
         return [] if self.log.reset_pending else self.log.segments()[: len(self.log.durable.segments.sealed)]
+
+    def seal_active(self) -> None:
+        self.request_seal()
 
     def scan_job(self, first_index: int, stop_index: int, visit: Visit) -> ScanJob:
         return ScanJob(self.files, self._between(first_index, stop_index), visit)

@@ -260,7 +260,8 @@ class WalStore:
 
     def sealed(self, log: GroupLog) -> api.Sealed:
         files = SegmentFiles(self.fs, self.directory, log.topic, log.key, self.access.describe, self.settings, ranges=self.access.ranges)
-        return Sealed(log, files, self.access, self.wall_ms, partial(self.before_rewrite, log), partial(self.rewritten, log))
+        request_seal = partial(self._write_behind.request_seal, log)
+        return Sealed(log, files, self.access, self.wall_ms, partial(self.before_rewrite, log), partial(self.rewritten, log), request_seal)
 
     def quarantine_changed(self, log: GroupLog) -> None:
         if log.quarantined and not log.deleted:

@@ -29,6 +29,11 @@ JOB_BYTES: Final = 16 << 20
 JOB_GROUPS: Final = 64
 
 
+def _is_worth_sealing(active: SegmentInfo, entries: Sequence[Entry]) -> bool:
+    """Return whether the file is much larger than the next one, which begins with `entries`."""
+    return active.end_position - active.state_bytes > 2 * (entry_frames_bytes(entries) + 2 * BLOCK_BYTES)
+
+
 class WriteBehind:
     """One per store.
 
@@ -44,6 +49,7 @@ class WriteBehind:
         "_fs",
         "_owner",
         "_settings",
+        "_to_seal",
         "_uncompared",
         "_writer",
         "cache",
@@ -67,6 +73,7 @@ class WriteBehind:
         self.running: dict[GroupLog, PieceTask] = {}
         self.cache = LogCache(settings.cache_bytes)
         self._uncompared: list[GroupLog] = []  # see `largest`
+        self._to_seal: dict[GroupLog, None] = {}  # see `plan_sealing`
 
     def queue(self, log: GroupLog) -> None:
         log.is_queued = True
@@ -75,6 +82,10 @@ class WriteBehind:
     def forget(self, log: GroupLog) -> None:
         """Remove a deleted log."""
         self.queued.pop(log, None)
+        self._to_seal.pop(log, None)
+
+    def request_seal(self, log: GroupLog) -> None:
+        self._to_seal[log] = None
 
     def unwritten(self) -> list[GroupLog]:
         """Logs with at least one entry to write."""
@@ -105,6 +116,20 @@ class WriteBehind:
                 self._plan_early(job, log, journal, urgent=True)
             else:
                 task = self.running[log] = self._plan_start(log, state, journal.generation)
+                job.add(log, task)
+        return job if job.tasks or job.withdrawals else None
+
+    def plan_sealing(self, journal: Journal) -> WriteBehindJob | None:
+        """For a full disk: seal the active files for which that was requested, by beginning the next with one entry. Each request has one attempt."""
+        job = WriteBehindJob(self._fs, self._disk, self._writer, self._describe, self._settings)
+        job.reserve_bytes = self._settings.reserve_bytes // 4
+        for log in list(self._to_seal)[:JOB_GROUPS]:
+            del self._to_seal[log]
+            active = log.durable.segments.active
+            if log.early:
+                self._plan_early(job, log, journal, urgent=True)
+            elif active is not None and log.has_piece() and _is_worth_sealing(active, log.writable_entries(0)):
+                task = self.running[log] = self._plan_piece(log, journal.generation, seals=True)
                 job.add(log, task)
         return job if job.tasks or job.withdrawals else None
 
@@ -146,17 +171,17 @@ class WriteBehind:
             slots = [slot for piece in log.early for slot in piece.slots if (slot.path, slot.generation) in in_use]
             job.withdrawals[log] = Withdrawal(first.path, first.place[1], slots)
 
-    def _plan_piece(self, log: GroupLog, generation: int) -> PieceTask:
+    def _plan_piece(self, log: GroupLog, generation: int, seals: bool = False) -> PieceTask:
         segments = log.durable.segments
         directory = f"{self._directory}/wal/{folder_name(log.topic)}"
         active = segments.active
-        entries = log.writable_entries(self._settings.segment_piece_bytes_max)
+        entries = log.writable_entries(0 if seals else self._settings.segment_piece_bytes_max)
         full = active is not None and (
             active.end_position - active.state_bytes + entry_frames_bytes(entries) > max(self._settings.segment_bytes, active.state_bytes)
         )
         start = log.due_start()
         # A damaged log gets new files: its active segment may be missing or too short, and the next recovery must see that, too.
-        if start is None and active is not None and not log.quarantined and (not full or active.last_index < active.first_index):
+        if start is None and active is not None and not log.quarantined and (not (full or seals) or active.last_index < active.first_index):
             task = PieceTask(directory, log.key, entries, (active.number, active.end_position, active.pieces), None)
             task.resume = segments.resume
         else:

@@ -22,6 +22,7 @@ from broker.shares.base.peers import PeerCall
 from broker.shares.base.topics import named_group
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.retention.held import Held, by_topic, holder_text
+from broker.shares.retention.surplus import Surplus
 from broker.shares.retention.thinning import ThinningDecision
 from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.errors import KafkaError
@@ -70,6 +71,7 @@ class RetentionHolds:
         """This says until when a partition's next deletion may rely on the last answers, and whether the settings were current, too."""
         self._expired: dict[GroupId, _Expired] = {}
         self._thinning = OneAtATime(cluster.tasks.spawn)
+        self._surplus = Surplus(cluster.tasks.spawn, context.node.check_retention)
         self._measure_ms = 0
         self.held: Mapping[str, Held] = {}
         """The partitions that this node leads keep this much beyond their retention, by topic."""
@@ -93,6 +95,8 @@ class RetentionHolds:
 
     def note_expired(self, partition: Partition, offset: int, tiered_bytes: int = 0) -> None:
         expired = self._expired.pop(partition.group_id, None)
+        if self._may_thin(partition) and self._holders(partition):
+            offset = max(offset, self._surplus.end_offset(partition))
         if offset <= partition.log_start_offset:
             return
         if expired is None or not expired.is_current(partition):
@@ -244,6 +248,8 @@ def _thinning_end(partition: Partition, holders: Sequence[str], expired_offset: 
     groups = [partition.shares.groups[group] for group in holders]
     start = min((one.start_offset for one in groups), default=expired_offset)
     end = min(expired_offset, partition.last_stable_offset, *(one.end_offset for one in groups))
+    if groups and end == expired_offset and partition.is_disk_full:
+        start = partition.log_start_offset  # it cannot follow into a segment
     new_bytes = partition.available_bytes(max(start, partition.kept.end_offset)) - partition.available_bytes(end)
     if end < expired_offset and new_bytes < partition.config.segment_bytes:
         end = min(end, partition.kept.end_offset)

@@ -1,8 +1,11 @@
 """Past its retention, a topic keeps only the batches that a holding group has not finished, and says for whom."""
 
+from dataclasses import replace
+
 import pytest
 
 from broker.shares.base.cluster import Cluster
+from broker.shares.retention import surplus
 from chronik._jobs.queries import LetterAction
 from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -163,13 +166,52 @@ def test_a_topic_that_waits_for_its_first_handler_counts_whole():
     bench.until(lambda: not held(bench))
 
 
+def fill_disk(bench):
+    store = bench.process.node.base.store
+    bench.process.files.faults.free_bytes = store.settings.reserve_bytes - 1
+    store.note_no_space(0)
+    return store
+
+
+def with_large_segments(topic):
+    bench = Bench(HOLD, topic, OFTEN)
+    configure = bench.process.configure
+    bench.process.configure = lambda config: replace(configure(config), storage=replace(config.storage, segment_size_bytes=4 << 20))
+    bench.restart()
+    return bench
+
+
+def test_finished_jobs_leave_the_active_segment_of_a_full_disk():
+    bench = with_large_segments({"retention.ms": "20000"})
+    work(bench, jobs=120)
+    store = fill_disk(bench)
+    assert not bench.partition().group.log.sealed.segments()
+    bench.until(lambda: not store.disk_full and stored(bench) == [0])
+    bench.restart()
+    assert stored(bench) == [0]
+
+
+@pytest.mark.parametrize("delay_ms", [YEAR_MS, 0])
+def test_retention_bytes_acts_inside_the_segment_of_a_full_disk(monkeypatch, delay_ms):
+    monkeypatch.setattr(surplus, "READ_BYTES", 1)
+    bench = with_large_segments({"retention.bytes": "48000"})
+    member = bench.join()
+    bench.produce(headers={0: until(bench.wall_ms + delay_ms)})
+    for _ in range(120):
+        bench.produce(value=bytes(5_000))
+        assert not member.acknowledge(*((offset, offset, Verdict.ACCEPT) for offset in member.fetch()))
+    bench.wait(3_000)
+    assert len(stored(bench)) == 121
+    store = fill_disk(bench)
+    bench.until(lambda: not store.disk_full)
+    assert stored(bench) == [0] * bool(delay_ms) + list(range(111, 121))
+
+
 def test_finished_jobs_leave_a_full_disk():
     bench = Bench(HOLD, {"retention.ms": "20000", "segment.ms": "500"}, OFTEN)
     work(bench, jobs=40)
     bench.wait(2_000)
-    store = bench.process.node.base.store
-    bench.process.files.faults.free_bytes = store.settings.reserve_bytes - 1
-    store.note_no_space(0)
+    store = fill_disk(bench)
     bench.wait(10_000)
     assert store.disk_full and len(stored(bench)) == 41
     bench.until(lambda: not store.disk_full and stored(bench) == [0])

@@ -97,6 +97,20 @@ def filled(settings: WalSettings) -> Disk:
     return disk
 
 
+def test_the_active_file_of_a_full_disk_is_sealed_with_one_entry() -> None:
+    disk = filled(ONE_SEGMENT)
+    disk.fs.faults.free_bytes = RESERVE // 2
+    log, written = disk.log, disk.log.durable.segments.written_index
+    for _ in range(3):
+        log.sealed.seal_active()
+        disk.work()
+    assert (len(log.sealed.segments()), log.durable.segments.written_index) == (1, written + 1)
+    before = payloads(log)
+    disk.fs.faults.free_bytes = 1 << 20
+    disk.restart()
+    assert payloads(disk.log) == before
+
+
 def test_deleted_records_that_are_in_no_segment_are_never_written() -> None:
     disk = filled(ONE_SEGMENT)
     disk.fs.faults.free_bytes = 12 << 10
