@@ -152,6 +152,9 @@ def consume(
     show: Annotated[str, typer.Option("--show", help="Fields before the value: partition,offset,time,key,headers, or some of them.")] = "",
     group: Annotated[str | None, typer.Option("--group", "-g", help="Join this group: continue at its offsets, and commit what is printed.")] = None,
     decode: Annotated[bool, typer.Option("--decode", help="Print keys and values that name a schema of the registry as JSON.")] = False,
+    ids_of: Annotated[
+        str | None, typer.Option("--ids-of", help="Add the header chronik.id with each record's id in this topic, so that a copy keeps it.")
+    ] = None,
 ) -> None:
     """Print the committed records of a topic.
 
@@ -200,10 +203,18 @@ def consume(
             found = read_in_group(client, group, topic, None if follow else reader.ends, count)
         try:
             with closing(found):
-                _print(found, session.output_format, fields, count if group is None else None, len(numbers), decoder)
+                shown = found if ids_of is None else _identified(found, ids_of)
+                _print(shown, session.output_format, fields, count if group is None else None, len(numbers), decoder)
         except KeyboardInterrupt:
             if not follow:
                 raise
+
+
+def _identified(found: Iterator[list[Found]], topic: str) -> Iterator[list[Found]]:
+    from chronik._jobs.record_ids import identified
+
+    for records in found:
+        yield [(number, identified(record, topic, number)) for number, record in records]
 
 
 def _written_ends(client: Client, topic: str, wanted: list[int], existing: list[int]) -> dict[int, int]:

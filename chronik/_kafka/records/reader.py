@@ -64,6 +64,16 @@ class OpenBatch:
         size, position = _varint(self.data, position)
         return _record(self.data, position, position + size, self._base_offset, self._base_timestamp, self._fixed_timestamp)
 
+    def headers_at(self, position: int) -> tuple[int, int, int]:
+        """Return where the fields of the record at `position` begin, where its count of headers is, and where its headers begin."""
+        data = self.data
+        size, fields = _varint(data, position)
+        after_timestamp = _varint(data, fields + 1)[1]
+        after_offset = _varint(data, after_timestamp)[1]
+        after_key = _bytes(data, after_offset, fields + size)[1]
+        after_value = _bytes(data, after_key, fields + size)[1]
+        return fields, after_value, _varint(data, after_value)[1]
+
     def offset_at(self, position: int) -> int:
         after_timestamp = _varint(self.data, _varint(self.data, position)[1] + 1)[1]
         return int(self._base_offset + _varint(self.data, after_timestamp)[0])

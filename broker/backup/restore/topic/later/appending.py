@@ -129,13 +129,14 @@ class LaterCopy:
     async def _copy(self, markers: Markers) -> Ends:
         """Copy up to the present end."""
         shift = self._writer.state.shift
+        place = self._partition.topic, self._partition.index
         while True:
             position = self._position
             chunk = await self._read(position)
             if not chunk.batches:
                 await self._filler.append(Stretch(memoryview(b""), position + shift))
                 return chunk.ends
-            selection = Selection(position, self._span, await self._skipped(chunk.batches, markers), shift)
+            selection = Selection(position, self._span, await self._skipped(chunk.batches, markers), shift, place)
             kept = await self._source.requests.on_thread(partial(select, chunk.batches, selection))
             earlier_end = self._writer.end_offset
             await self._filler.append(Stretch(memoryview(kept), offsets_of(chunk.batches).stop + shift))

@@ -10,11 +10,13 @@ from collections import deque
 from collections.abc import Collection, Container, Iterator
 from typing import NamedTuple
 
+from broker.backup.restore.topic.later.identifying import with_ids
 from broker.partition.cleaning.compaction import Batch, batches_of, with_records
 from chronik._kafka.records.batch import CONTROL_BIT, HEADER, TRANSACTIONAL_BIT, stored_batches
 from chronik._kafka.records.control import Marker, marker_batch, read_marker
 from chronik._kafka.records.reader import OpenBatch
 from chronik._kafka.records.record_scan import record_positions
+from wal.entry import Buffer
 
 _OFFSET_BYTES = 8
 _BASE_TIMESTAMP = 7
@@ -28,6 +30,8 @@ class Selection(NamedTuple):
     span: range
     skipped: Container[int]
     shift: int
+    place: tuple[str, int] | None = None
+    """Records that get other offsets keep the ids that they have had in this topic and partition."""
 
 
 class Markers:
@@ -77,7 +81,9 @@ def select(batches: bytes, selection: Selection) -> bytearray:
     view = memoryview(batches)
     kept = bytearray()
     for batch in batches_of(batches, 0):
-        rest = _rest_of(view, batch, selection)
+        rest: Buffer | None = _rest_of(view, batch, selection)
+        if rest and selection.shift and selection.place is not None:
+            rest = with_ids(rest, *selection.place)
         if rest:
             kept += (batch.base_offset + selection.shift).to_bytes(_OFFSET_BYTES)  # the checksum does not cover it
             kept += rest[_OFFSET_BYTES:]
