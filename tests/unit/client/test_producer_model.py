@@ -161,6 +161,21 @@ def test_a_batch_in_flight_goes_to_a_restored_topic_only_if_the_replaced_one_ref
     assert [queue.topic_id for _, queue in world.topic.due()] == ([] if is_stored else [b"restored"])
 
 
+@pytest.mark.parametrize("is_restored", [True, False])
+def test_a_batch_without_an_answer_keeps_its_sequence_only_in_a_restored_topic(is_restored):
+    world = World(0)
+    former, later = (TopicMetadata("t", topic_id, 0, [MetadataResponsePartition()], {0: 1}, 0.0) for topic_id in (b"former", b"later"))
+    world.topic.add(Delivery("t", [Record(0, 0, None, b"once")], [0], LATER_S, lambda _: None), former, 0.0)
+    ((_, queue),) = world.topic.due()
+    batch = queue.take(1, world.epochs.take, 0.0)
+    queue.refuse(batch, 1, refusal(ErrorCode.REQUEST_TIMED_OUT, "write", kind=LeaderRefusedError))
+    assert world.topic.doubtful_topic_id() == b"former"
+    world.topic.refresh(later, LATER_S, is_restored=is_restored)
+    ((_, queue),) = world.topic.due()
+    again = queue.take(1, world.epochs.take, 0.0)
+    assert (queue.topic_id, again.records, again.identity == batch.identity) == (b"later", batch.records, is_restored)
+
+
 def test_the_last_epoch_asks_for_a_new_producer_id():
     epochs = Epochs(is_idempotent=True)
     epochs.upcoming = Identity(7, 32765, 0)

@@ -218,6 +218,14 @@ class Client:
         check_topic(name, found.error_code)
         return found
 
+    def topics_by_id(self, ids: Collection[bytes]) -> dict[bytes, MetadataResponseTopic]:
+        """Those of the topics that exist, whatever their names are now. A restore renames the topic that it replaces."""
+        if not ids:
+            return {}
+        request = MetadataRequest(topics=[MetadataRequestTopic(topic_id=one, name=None) for one in ids], allow_auto_topic_creation=False)
+        found = self.retry(lambda: self.any().ask(request, MetadataResponse, METADATA_VERSION))
+        return {bytes(one.topic_id): one for one in found.topics if not one.error_code}
+
     def snapshot(self, names: Collection[str], pattern: re.Pattern[str] | None = None, create: bool = False) -> MetadataSnapshot:
         """The topics `names`, and those whose whole name fits `pattern`."""
         found = self.metadata(names if pattern is None else None, create).topics

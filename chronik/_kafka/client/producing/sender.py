@@ -219,14 +219,28 @@ class Sender:
         while topics := self._wait_for_topics():
             asked_s = monotonic()
             found = self._read_metadata(client, [topic.name for topic in topics])
+            try:
+                restored = self._restored(client, topics, found)
+            except Exception as error:  # noqa: BLE001 - the callers get it
+                found = error
+                restored = []
             outlasts_outage = self._options.outlasts_outage and client.cluster_id is not None
             with self._lock:
                 for topic in topics:
                     result = found if isinstance(found, Exception) else found[topic.name]
                     if topic.is_replaced_by(result):
                         self._epochs.reset_producer_id()  # the whole cluster may be new, with the same configured id
-                    topic.refresh(result, asked_s, outlasts_outage)
+                    topic.refresh(result, asked_s, outlasts_outage, topic in restored)
                     self._dispatch(topic, monotonic())
+
+    def _restored(self, client: Client, topics: list[TopicQueue], found: Mapping[str, TopicMetadata | Exception] | Exception) -> list[TopicQueue]:
+        """The topics that a restore has replaced while a batch was in doubt. Only then does the former topic still exist."""
+        if isinstance(found, Exception):
+            return []
+        with self._lock:
+            former_ids = {topic: topic.doubtful_topic_id() for topic in topics if topic.is_replaced_by(found[topic.name])}
+        existing = client.topics_by_id([one for one in former_ids.values() if one is not None])
+        return [topic for topic, topic_id in former_ids.items() if topic_id in existing]
 
     def _wait_for_topics(self) -> list[TopicQueue]:
         """The topics that want newer metadata. Without any, the thread has ended for the others."""

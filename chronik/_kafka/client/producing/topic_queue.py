@@ -99,8 +99,15 @@ class TopicQueue:
             return False
         return found.topic_id != self._metadata.topic_id
 
-    def refresh(self, found: TopicMetadata | Exception, asked_s: float, outlasts_outage: bool = False) -> None:
-        """Take the result of a request that began at `asked_s`. Its errors do not fail later deliveries: their topic may be newer."""
+    def doubtful_topic_id(self) -> bytes | None:
+        """The id of the topic that may have stored a batch without acknowledging it, if there is such a batch."""
+        return next((queue.topic_id for queue in self._busy.values() if queue.batch is not None), None)
+
+    def refresh(self, found: TopicMetadata | Exception, asked_s: float, outlasts_outage: bool = False, is_restored: bool = False) -> None:
+        """Take the result of a request that began at `asked_s`. Its errors do not fail later deliveries: their topic may be newer.
+
+        `is_restored`: a restore has replaced the topic, and may have kept its producers and their batches.
+        """
         self.refresh_at_s = inf
         self._refreshed_s = asked_s
         self._backoff = self._backoff or Backoff()
@@ -115,7 +122,10 @@ class TopicQueue:
         if self.is_replaced_by(found):
             if any(queue.batch is not None and queue.batch.node is not None for queue in self._busy.values()):
                 return  # the former topic may still acknowledge that batch, and a restore may keep its records
-            self._start_again()
+            if is_restored and max(self._partitions, default=0) < len(found.partitions):
+                self._move_to(found.topic_id)
+            else:
+                self._start_again()
         self._metadata = found
         for queue in self._busy.values():
             queue.is_resting = False
@@ -132,16 +142,21 @@ class TopicQueue:
         has_leader = self._metadata is not None and queue.tp[1] in self._metadata.leaders
         return bool(queue.chunks) and (queue.is_resting or not has_leader)
 
+    def _fail_partly_written(self) -> None:
+        replaced = TopicReplacedError(f"topic {self.name}", ErrorCode.UNKNOWN_TOPIC_ID, "it was deleted and created again while it was written")
+        self.give_up(lambda delivery: not delivery.is_untouched, replaced)
+
+    def _move_to(self, topic_id: bytes) -> None:
+        """Send the same batches to the restored topic, which drops those that it has already."""
+        self._fail_partly_written()
+        for queue in self._partitions.values():
+            queue.topic_id = topic_id
+
     def _start_again(self) -> None:
         """The topic was deleted and created again. Deliveries without any result go to the new one."""
-        replaced = TopicReplacedError(f"topic {self.name}", ErrorCode.UNKNOWN_TOPIC_ID, "it was deleted and created again while it was written")
-        again: set[Delivery] = set()
+        self._fail_partly_written()
+        again = {chunk.delivery for queue in self._busy.values() for chunk in queue.chunks}
         for queue in self._busy.values():
-            for chunk in list(queue.chunks):
-                if chunk.delivery.is_untouched:
-                    again.add(chunk.delivery)
-                else:
-                    queue.give_up(chunk, replaced)
             queue.clear()
         self._unrouted.extendleft(sorted(again, key=lambda delivery: delivery.number, reverse=True))
         self._partitions = {}
