@@ -14,6 +14,7 @@ from broker.shares.dead_letters.index import DeadLetterIndex
 from broker.shares.dead_letters.requests import LetterRequests
 from broker.shares.dead_letters.writer import DeadLetterWriter
 from broker.shares.delivery.queue import Owner, Queue
+from broker.shares.delivery.replacements import Replacements
 from broker.shares.delivery.sessions import Sessions
 from broker.shares.delivery.starter import QueueStarter
 from broker.shares.delivery.table import QueueTable
@@ -36,6 +37,7 @@ class ShareService:
         self.cluster = cluster
         self._tokens = TokenRequests(context, cluster)
         self.table = QueueTable(context, partitions, DeadLetterWriter(context, cluster, partitions).add, self._new_queue)
+        self._replacements = Replacements(context, cluster, self.table)
         self.letters = LetterRequests(context, cluster, self.table)
         self.holds = RetentionHolds(context, cluster, self.letters.awaits_index)
         self.sessions = Sessions(context, self.table)
@@ -48,7 +50,7 @@ class ShareService:
 
     def _new_queue(self, group: str, stored: Progress, owner: Owner) -> Queue:
         kind = DeadLetterIndex if is_index(group) else Queue
-        return kind(group, stored, owner, self._tokens.ask)
+        return kind(group, stored, owner, self._tokens.ask, self._replacements.holds_back)
 
     def reports(self, group: str, first_topic: TopicImage) -> bool:
         """Return whether this node reports the lag of a group that does not exist yet. A cluster without any group has no coordinators."""

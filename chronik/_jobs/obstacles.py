@@ -22,6 +22,7 @@ class Obstacle(StrEnum):
     LONG_RUNNING = "long_running"
     KEY_BLOCKED = "key_blocked"
     PAUSED = "paused"
+    REPLACED_TOPIC = "replaced_topic"
     NO_COORDINATOR = "no_coordinator"
     RATE_LIMIT = "rate_limit"
     KEY_CONCURRENCY = "key_concurrency"

@@ -32,6 +32,7 @@ QUEUE_REASONS = {
     "group_limit": "a partition or its node has reached the limit for share groups; delete some that are no longer needed",
     "lock_limit": "members hold share.partition.max.record.locks jobs of a partition; add partitions, or prefetch fewer",
     "key_limit": "too many jobs wait for their keys, so its leader reads no further; chronik group describe shows the key",
+    "replaced_topic": "a restore has replaced the topic, and a job of the former one still runs; to keep the order of keys, these wait for it",
     "run_limit": "its leader has reached the limit of delayed and failed jobs; see docs/operations/queues.md#limits",
     "dying_jobs": "its leader is beyond the limit of delayed and failed jobs, and first writes the dead letters of this queue",
     "open_transaction": "an open transaction comes before them; commit or abort it",

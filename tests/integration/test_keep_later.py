@@ -1,12 +1,21 @@
 """`chronik backup restore --replace --keep-later` on a real node. `test_operator.py` does it under load, with kills and full disks."""
 
 import json
+import logging
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
+import chronik
 from chronik._kafka.client.administration import partitions
 from chronik._kafka.client.connection.client import Client, parse_servers
+from chronik._kafka.client.errors import UnansweredError
+from chronik._kafka.client.producing.partition_queue import PartitionQueue
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.sharing import Verdict
+from tests.conditions import WAIT_S
 from tests.integration.buckets import GROUPS, TIERED, VALUES, restoring, wait_tier
 from tests.integration.commands import ctl
 from tests.integration.test_topic_restore import commit, committed, create, producer_of, read, restore, save, with_bucket, work_off, write
@@ -25,6 +34,10 @@ def cluster(tmp_path_factory):
 
 def values(cluster, topic, partition=0, isolation="read_committed"):
     return [record[3] for record in read(cluster, topic, partition, isolation)]
+
+
+def ids_in(cluster, topic):
+    return [record.id for record in chronik.Topic(topic, bytes, url=f"chronik://{cluster.bootstrap}").read()]
 
 
 def a_new_millisecond():
@@ -200,12 +213,14 @@ def test_records_of_a_topic_that_was_created_again_follow_those_of_the_backup(cl
     producer.commit_transaction(60)
     commit(cluster, "fresh", "orders", [1])
     ctl(cluster, "topic alter orders --partitions 2")
+    ids = ids_in(cluster, "orders")
     assert "does not come back" in restore(cluster, f"orders --at {at_ms} {KEEP} --dry-run")
 
     for moves in (True, False):
         assert ("its records get other offsets" in restore(cluster, f"orders --at {at_ms} {KEEP} --yes")) == moves
         records = read(cluster, "orders")
         assert [record[3] for record in records] == [b"old 0", b"old 1", b"new 0", b"new 1"]
+        assert ids_in(cluster, "orders")[2:] == ids
         assert [committed(cluster, group, "orders") for group in ("shipping", "fresh")] == [[2], [records[-1][0]]]
 
 
@@ -244,6 +259,73 @@ def test_keys_stay_in_order_when_producers_have_created_the_topic_with_one_parti
         for _, _, key, value, _ in read(cluster, topic, number):
             found.setdefault((key, number), []).append(value)
     assert list(found.values()) == [[b"saved", b"\xff later", None, b"since"]] * len(keys)
+
+
+def test_records_that_are_copied_from_the_replaced_topic_keep_their_ids(cluster):
+    create(cluster, "bills", {})
+    write(producer_of(cluster), "bills", [b"saved"])
+    at_ms = save(cluster)
+    write(producer_of(cluster), "bills", [b"later"])
+    saved, later = ids_in(cluster, "bills")
+    restore(cluster, f"bills --at {at_ms} --replace --yes")
+    ctl(cluster, "produce bills --json", stdin=ctl(cluster, "consume bills-replaced --ids-of bills --format json"))
+    assert ids_in(cluster, "bills") == [saved, saved, later]
+
+
+def test_a_batch_whose_answer_is_lost_during_the_replacement_is_stored_once(cluster, monkeypatch):
+    create(cluster, "payments", {})
+    payments = chronik.Topic("payments", bytes, url=f"chronik://{cluster.bootstrap}", timeout=WAIT_S)
+    payments.send(b"saved")
+    at_ms = save(cluster)
+    acknowledge = PartitionQueue.acknowledge
+    former_ids = set()
+
+    def lose_answers_of_the_former_topic(queue, batch, *result):
+        if former_ids <= {queue.topic_id}:
+            former_ids.add(queue.topic_id)
+            queue.refuse(batch, batch.node, UnansweredError("the connection is lost"))
+        else:
+            acknowledge(queue, batch, *result)
+
+    monkeypatch.setattr(PartitionQueue, "acknowledge", lose_answers_of_the_former_topic)
+    with ThreadPoolExecutor(1) as thread:
+        sent = thread.submit(payments.send, b"once")
+        wait_until("the first attempt", lambda: former_ids)
+        restore(cluster, f"payments --at {at_ms} {KEEP} --yes")
+        sent.result()
+    assert values(cluster, "payments") == [b"saved", b"once"]
+
+
+def test_a_job_that_runs_through_the_replacement_ends_before_its_key_goes_on_at_another_member(cluster):
+    create(cluster, "states", {})
+    ctl(cluster, "config set group writer share.auto.offset.reset=earliest share.key.order.enable=true")
+    chronik.Topic("states", bytes, url=f"chronik://{cluster.bootstrap}").send_many([b"old", b"new"], key=lambda _: "ada")
+
+    def join(stack):
+        client = stack.enter_context(Client(parse_servers(cluster.bootstrap), WAIT_S))
+        member = ShareConsumer(client, "writer", lambda *_: None, lambda: None, logging.getLogger("test"))
+        stack.callback(member.close)
+        member.subscribe(["states"])
+        return member
+
+    def next_job(member):
+        taken = []
+        wait_until("a job", lambda: taken.append(member.take()) or taken[-1])
+        return taken[-1]
+
+    with ExitStack() as stack:
+        first = join(stack)
+        running = next_job(first)
+        restore(cluster, f"states --at {save(cluster)} {KEEP} --yes")
+        second = join(stack)
+        wait_until("the obstacle", lambda: "replaced_topic" in ctl(cluster, "group describe writer --format json"))
+        assert second.take() is None
+        first.subscribe([])
+        first.settle(running, Verdict.ACCEPT)
+        for value in (b"old", b"new"):
+            job = next_job(second)
+            assert job.record.value == value
+            second.settle(job, Verdict.ACCEPT)
 
 
 def test_a_group_gets_what_a_wrong_cleanup_policy_has_removed_although_that_is_corrected(cluster):

@@ -52,7 +52,10 @@ class Dispatch:
         queue.loader.check_last_read()
         if queue.context.node.journal_full():
             return False  # the jobs could not be acknowledged, and would use up their deliveries
-        return not (self._demand.prefetches and queue.awaits_reclaims())
+        if self._demand.prefetches and queue.awaits_reclaims():
+            return False
+        may_be_replacement = queue.may_overtake or queue.partition.config.replaced
+        return not (may_be_replacement and queue.holds_back(queue))
 
     def _fill_fairly(self) -> int:
         """Fill the response, with new jobs if it is their turn and there are any. Return the cost."""

@@ -60,7 +60,7 @@ class Queue:
     """This is False for a dead-letter index, whose records are not jobs."""
     window_type = Window
 
-    def __init__(self, group: str, stored: Progress, owner: Owner, ask_for_tokens: AskForTokens) -> None:
+    def __init__(self, group: str, stored: Progress, owner: Owner, ask_for_tokens: AskForTokens, holds_back: Callable[[Queue], bool]) -> None:
         self.group = group
         self.partition = owner.partition
         self.context = owner.context
@@ -85,6 +85,12 @@ class Queue:
         """The queue may deliver: its start offset is committed, and it was neither replaced nor deposed."""
         self.inherited = False
         """The queue comes from an earlier leader, and no member that prefetches has reached this one yet."""
+        self.may_overtake = True
+        """Jobs of the same keys may still run in a topic that a restore has replaced with this one."""
+        self.awaits_replaced = False
+        """It was found that they do."""
+        self.holds_back = holds_back
+        """This is `Replacements.holds_back`."""
         self.letters_fail = False
         """The last attempt to write dead letters has failed."""
         self.is_blocked = False

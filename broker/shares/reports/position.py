@@ -103,6 +103,7 @@ def _obstacle_of(queue: Queue) -> str:
     found = {
         Obstacle.PAUSED: settings.pauses(partition.topic),
         Obstacle.DISK_FULL: context.node.journal_full(),
+        Obstacle.REPLACED_TOPIC: queue.awaits_replaced,
         Obstacle.DEAD_LETTER_TOPIC: queue.letters_fail and ledger.waiting.dead > 0,
         Obstacle.DYING_JOBS: ledger.waiting.dead > 0 and queue.is_overfull(),
         Obstacle.LOCK_LIMIT: ledger.locked_records >= settings.locks_max,

@@ -223,6 +223,11 @@ class Holdings:
             if job.verdict.keeps_lock:
                 self._send(job, now_s)
 
+    def release_untaken(self, sources: Collection[TopicIdPartition], now_s: float) -> None:
+        """Give back the jobs of these partitions that the owner has not taken."""
+        if sources:
+            self._release([job for job in (*self._fresh, *self._suspects) if job.source in sources], now_s)
+
     def repeat(self, jobs: Iterable[Job], now_s: float) -> None:
         """Their verdicts may or may not have arrived."""
         for job in jobs:

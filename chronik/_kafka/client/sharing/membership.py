@@ -5,7 +5,7 @@ The member reads all partitions of its topics, whatever the coordinator assigns.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -19,6 +19,7 @@ from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing.holdings import TopicIdPartition
 from chronik._kafka.client.sharing.loop import Shared
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 
 JOIN, LEAVE = 0, -1
@@ -33,6 +34,22 @@ class Leader(NamedTuple):
     epoch: int
 
 
+class _Found(NamedTuple):
+    metadata: MetadataSnapshot
+    renamed: Mapping[bytes, MetadataResponseTopic]
+    """These topics have lost their names to others, and still exist."""
+
+
+def _look_up(topics: frozenset[str], sources: Collection[TopicIdPartition], client: Client) -> _Found:
+    metadata = client.snapshot(topics | {source.topic for source in sources})
+    former_ids = {source.topic_id for source in sources if _is_replaced(source, metadata)}
+    return _Found(metadata, client.topics_by_id(former_ids))
+
+
+def _is_replaced(source: TopicIdPartition, metadata: MetadataSnapshot) -> bool:
+    return metadata.topic_id(source.topic) not in (None, source.topic_id)
+
+
 class ShareMembership:
     """Sends the heartbeats of one member, and follows the leaders of its partitions."""
 
@@ -43,6 +60,8 @@ class ShareMembership:
         """It has the last known leader of each partition."""
         self.readable: frozenset[bytes] = frozenset()
         """The topics with these ids may be fetched."""
+        self.replaced: set[TopicIdPartition] = set()
+        """A restore has replaced the topics of these partitions. Their leaders are followed until `forget`, because they still have locks."""
         self.changes = 0
         """It grows when `leaders` or `readable` changes."""
         self._cache = shared.cache
@@ -86,20 +105,27 @@ class ShareMembership:
             self._find_at_s = 0.0
         if now_s >= self._find_due_s:
             self._find_at_s = now_s + REFRESH_S
-            names = topics | {source.topic for source in self.leaders}
-            self._metadata_requests.start(partial(Client.snapshot, names=names), partial(self._found, topics), self._not_found)
+            self._metadata_requests.start(partial(_look_up, topics, list(self.leaders)), partial(self._found, topics), self._not_found)
         if now_s >= self._beat_due_s:
             self._beat_at_s = now_s + REFRESH_S
             self._heartbeats.start(partial(self._beat, self._ids), partial(self._beaten, self._ids), self._not_beaten)
 
     # Leaders
 
-    def _found(self, topics: frozenset[str], metadata: MetadataSnapshot) -> None:
+    def forget(self, source: TopicIdPartition) -> None:
+        del self.leaders[source]
+        self.replaced.discard(source)
+
+    def _found(self, topics: frozenset[str], found: _Found) -> None:
+        metadata = found.metadata
         before = dict(self.leaders)
         for source in before:
-            is_replaced = metadata.topic_id(source.topic) not in (None, source.topic_id)
-            if is_replaced:
-                del self.leaders[source]
+            if source.topic_id in found.renamed:
+                self._follow_replaced(source, found.renamed[source.topic_id])
+            elif _is_replaced(source, metadata):
+                self.forget(source)
+            elif metadata.topic_id(source.topic) == source.topic_id:
+                self.replaced.discard(source)  # the restore may have been cancelled
         for name, topic in metadata.topics.items():
             for partition in topic.partitions:
                 self._maybe_follow(
@@ -116,6 +142,12 @@ class ShareMembership:
         else:
             self._incomplete.fail(None, monotonic())
             self._find_at_s = min(self._find_at_s, self._incomplete.retry_at_s)
+
+    def _follow_replaced(self, source: TopicIdPartition, topic: MetadataResponseTopic) -> None:
+        self.replaced.add(source)
+        for partition in topic.partitions:
+            if partition.partition_index == source.number:
+                self._maybe_follow(source, Leader(partition.leader_id, partition.leader_epoch))
 
     def _maybe_follow(self, source: TopicIdPartition, leader: Leader) -> None:
         """A broker may tell of an earlier leader. Leaving the present one would end the locks."""

@@ -130,10 +130,14 @@ class SharePump:
         membership = self._membership
         self._planned = membership.changes, topics
         with self._lock:
+            self._holdings.release_untaken(membership.replaced, now_s)
             held = self._holdings.sources()
             for source in held - membership.leaders.keys():
                 self._holdings.lose_all(source)  # its topic was deleted
+        for source in membership.replaced - held:
+            membership.forget(source)
         fetched = {source for source in membership.leaders if source.topic in topics and source.topic_id in membership.readable}
+        fetched -= membership.replaced
         led: dict[int, set[TopicIdPartition]] = {}
         for source in fetched | (held & membership.leaders.keys()):
             led.setdefault(membership.leaders[source].node, set()).add(source)
