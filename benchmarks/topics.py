@@ -3,7 +3,8 @@
 - write: the sender's CPU time for an awaited write of a small JSON value, with 200 callers. The peer is aiokafka with idempotence and `json.dumps`.
 - slow: handlers that sleep for 100 ms, at a concurrency of 200, on one partition. The peer is the ideal of 2,000 a second.
 - empty: handlers that do nothing, on a backlog. The peer is nats-py on JetStream with three replicas and fsync; it needs `nats-server` on the PATH.
-- order: the same with 1,000 keys at random, and `ordered=True`. The peer is the same without order.
+- plain: the same with plain functions. The peer is coroutines. A second line has the worker's CPU time for a value, which a busy machine disturbs less.
+- order: empty coroutines with 1,000 keys at random, and `ordered=True`. The peer is the same without order.
 - idle: the most threads and connections of `chronik run` in ten seconds, with 50 plain handlers in 50 groups that have each had a value. No peer.
 - start: the median time from a send to the start of its handler, beside 49 idle handlers. The peer is the handler alone.
 - import: a new process that declares a topic, beside one that imports aiokafka.
@@ -30,6 +31,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from statistics import median
+from typing import NamedTuple
 
 import nats
 import psutil
@@ -62,6 +64,13 @@ class Order:
     drink: str = "espresso"
 
 
+class Handled(NamedTuple):
+    """The figures of one backlog."""
+
+    rate: float
+    cpu_us: float
+
+
 async def write_us(send: Callable[[Order], Awaitable[object]], total: int) -> float:
     async def call() -> None:
         for number in range(total // CALLERS):
@@ -86,23 +95,34 @@ async def aiokafka_write_us(cluster: Cluster, total: int) -> float:
 
 
 async def our_rate(total: int, sleep_s: float = 0, ordered: bool = False) -> float:
+    return (await handle_backlog(total, sleep_s, ordered)).rate
+
+
+async def handle_backlog(total: int, sleep_s: float = 0, ordered: bool = False, is_plain: bool = False) -> Handled:
     topic = chronik.Topic(next(_names), Order)
     chance = Random(1)
     await topic.asend_many(map(Order, range(total)), key=lambda _: chance.randrange(KEYS))
     begun: list[float] = []
     has_all = asyncio.Event()
+    loop = asyncio.get_running_loop()
 
-    @topic.handler(group=topic.name, concurrency=CALLERS, ordered=ordered)
-    async def handle(order: Order) -> None:
+    def plain(order: Order) -> None:
+        begun.append(time.perf_counter())
+        if len(begun) == total:
+            loop.call_soon_threadsafe(has_all.set)
+
+    async def coroutine(order: Order) -> None:
         begun.append(time.perf_counter())
         if len(begun) == total:
             has_all.set()
         if sleep_s:
             await asyncio.sleep(sleep_s)
 
-    async with chronik.running(handle):
+    declare = topic.handler(group=topic.name, concurrency=CALLERS, ordered=ordered)
+    async with chronik.running(declare(plain) if is_plain else declare(coroutine)):
+        before_s = time.process_time()
         await has_all.wait()
-    return total / (time.perf_counter() - begun[0])
+    return Handled(total / (time.perf_counter() - begun[0]), 1e6 * (time.process_time() - before_s) / total)
 
 
 async def job_start_ms(handlers: int) -> float:
@@ -216,7 +236,16 @@ def compare(name: str, unit: str, ours: Callable[[], Awaitable[float]], peer: Ca
     async def turns() -> list[tuple[float, float]]:
         return [(await ours(), await peer()) for _ in range(rounds)]
 
-    pairs = asyncio.run(turns())
+    print_pairs(name, unit, asyncio.run(turns()))
+
+
+def compare_plain(total: int, rounds: int) -> None:
+    pairs = [(asyncio.run(handle_backlog(total, is_plain=True)), asyncio.run(handle_backlog(total))) for _ in range(rounds)]
+    print_pairs("plain", "a second", [(plain.rate, coroutine.rate) for plain, coroutine in pairs])
+    print_pairs("plain", "µs of CPU", [(plain.cpu_us, coroutine.cpu_us) for plain, coroutine in pairs])
+
+
+def print_pairs(name: str, unit: str, pairs: list[tuple[float, float]]) -> None:
     ratios = [own / other for own, other in pairs]
     figures = f"{median(one[0] for one in pairs):,.0f} {unit}, peer {median(one[1] for one in pairs):,.0f}"
     print(f"{name}: {figures}; ratio {median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})", flush=True)
@@ -224,7 +253,7 @@ def compare(name: str, unit: str, ours: Callable[[], Awaitable[float]], peer: Ca
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", default="write,slow,empty,order,idle,start,import")
+    parser.add_argument("--rows", default="write,slow,empty,plain,order,idle,start,import")
     parser.add_argument("--values", type=int, default=30_000, help="a multiple of 1,000")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
@@ -236,6 +265,8 @@ def main() -> None:
             compare("write", "µs of CPU", partial(our_write_us, total), partial(aiokafka_write_us, cluster, total), rounds)
         if "slow" in rows:
             compare("slow", "a second", partial(our_rate, total // 2, 0.1), ideal_rate, rounds)
+        if "plain" in rows:
+            compare_plain(total, rounds)
         if "order" in rows:
             compare("order", "a second", partial(our_rate, total, ordered=True), partial(our_rate, total), rounds)
         if "empty" in rows and shutil.which("nats-server") is None:

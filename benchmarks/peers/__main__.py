@@ -128,12 +128,14 @@ def report(rounds: dict[str, list[Figures]]) -> None:
         print(f"| {queue} |", " | ".join(f"{median(one[name] for one in results):,.1f}" for name in names), "|")
     peers = [queue for queue in rounds if not queue.startswith("chronik")]
     durable = [queue for queue in peers if QUEUES[queue].has_fsync]
-    if "chronik" not in rounds or not durable:
-        return
-    backlog = [own["jobs/s"] / max(rounds[peer][index]["jobs/s"] for peer in peers) for index, own in enumerate(rounds["chronik"])]
-    start = [own["start ms"] / min(rounds[peer][index]["start ms"] for peer in durable) for index, own in enumerate(rounds["chronik"])]
-    print(f"\njobs from a backlog ÷ the fastest peer: {_spread(backlog)}; target at least {BACKLOG_TARGET}")
-    print(f"time to the start ÷ the quickest peer with fsync: {_spread(start)}; target at most {START_TARGET}")
+    print()
+    for name in [queue for queue in rounds if queue not in peers]:
+        if peers:
+            backlog = [own["jobs/s"] / max(rounds[peer][index]["jobs/s"] for peer in peers) for index, own in enumerate(rounds[name])]
+            print(f"{name}: jobs from a backlog ÷ the fastest peer: {_spread(backlog)}; target at least {BACKLOG_TARGET}")
+        if durable:
+            start = [own["start ms"] / min(rounds[peer][index]["start ms"] for peer in durable) for index, own in enumerate(rounds[name])]
+            print(f"{name}: time to the start ÷ the quickest peer with fsync: {_spread(start)}; target at most {START_TARGET}")
 
 
 def _spread(ratios: list[float]) -> str:
