@@ -102,4 +102,7 @@ def copy_of(record: Record, topic: str, batch_ms: int) -> Copy | None:
 
 
 def is_for_another_group(record: Record, group: str) -> bool:
-    return any(name == RESENT_FOR and value != group.encode() for name, value in record.headers)
+    for name, value in record.headers:  # noqa: SIM110 - it runs for each job, and a generator would take three times as long
+        if name == RESENT_FOR and value != group.encode():
+            return True
+    return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import cached_property
 from typing import NamedTuple
 
 OPEN, CLOSE = 0, -1
@@ -47,7 +48,7 @@ class Verdict(IntEnum):
     RENEW = 4
     BEGIN = 100
 
-    @property
+    @cached_property
     def keeps_lock(self) -> bool:
         return self >= Verdict.RENEW
 

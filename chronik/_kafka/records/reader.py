@@ -120,7 +120,12 @@ def _record(data: bytes, position: int, end: int, base_offset: int, base_timesta
 
 
 def _bytes(data: bytes, position: int, end: int) -> tuple[bytes | None, int]:
-    length, position = _varint(data, position)
+    first = data[position] if position < len(data) else 0x80
+    if first < 0x80:  # most fields are short, and a call would cost more than the rest
+        length = (first >> 1) ^ -(first & 1)
+        position += 1
+    else:
+        length, position = _varint(data, position)
     if length < 0:
         return None, position
     if length > end - position:

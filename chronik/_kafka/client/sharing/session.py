@@ -185,12 +185,12 @@ def _batches(kind: type[Any], acks: Collection[Acknowledgement]) -> list[Any]:
     """Consecutive offsets with the same verdict and note share a batch."""
     batches: list[Any] = []
     previous = None
-    for offset, content in sorted((job.record.offset, (verdict.value, job.reason, job.delay_ms, job.is_postponed)) for job, verdict in acks):
+    for offset, content in sorted((job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed)) for job, verdict in acks):
         continues = content == previous and batches[-1].last_offset + 1 == offset
         if continues:
             batches[-1].last_offset = offset
         else:
             verdict, reason, delay_ms, is_postponed = previous = content
             note = {"reason": reason, "delay_ms": delay_ms, "is_postponed": is_postponed}
-            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict], **note))
+            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict.value], **note))
     return batches
