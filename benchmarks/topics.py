@@ -3,7 +3,7 @@
 - write: the sender's CPU time for an awaited write of a small JSON value, with 200 callers. The peer is aiokafka with idempotence and `json.dumps`.
 - slow: handlers that sleep for 100 ms, at a concurrency of 200, on one partition. The peer is the ideal of 2,000 a second.
 - empty: handlers that do nothing, on a backlog. The peer is nats-py on JetStream with three replicas and fsync; it needs `nats-server` on the PATH.
-- plain: the same with plain functions. The peer is coroutines. A second line has the worker's CPU time for a value, which a busy machine disturbs less.
+- plain: the same with plain functions. The peer is coroutines. A second line has the CPU time for a value, which other load disturbs less.
 - order: empty coroutines with 1,000 keys at random, and `ordered=True`. The peer is the same without order.
 - idle: the most threads and connections of `chronik run` in ten seconds, with 50 plain handlers in 50 groups that have each had a value. No peer.
 - start: the median time from a send to the start of its handler, beside 49 idle handlers. The peer is the handler alone.

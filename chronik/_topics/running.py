@@ -102,6 +102,8 @@ async def working(workers: Sequence[Worker], concurrency: int | None = None) -> 
     try:
         for worker in workers:
             log.info("%s", worker.description())
+        if concurrency is not None:
+            _log_limit(workers, concurrency)
         await _all(worker.prepare() for worker in workers)
         for worker in workers:
             worker.start(places, threads)
@@ -112,6 +114,14 @@ async def working(workers: Sequence[Worker], concurrency: int | None = None) -> 
             log.info("Waiting for the values that have begun: %d", busy)
         with closing(threads):
             await _all(worker.stop() for worker in workers)
+
+
+def _log_limit(workers: Sequence[Worker], concurrency: int) -> None:
+    total = sum(worker.handler.concurrency for worker in workers)
+    if concurrency > total:
+        log.warning("--concurrency %d has no effect, because the handlers allow only %d calls; raise their own concurrency", concurrency, total)
+    else:
+        log.info("Calls that this process runs at once: at most %d", concurrency)
 
 
 async def _all(steps: Iterable[Awaitable[None]]) -> None:

@@ -9,19 +9,24 @@ A switch between threads costs more than a quick job. So a thread takes the next
 from __future__ import annotations
 
 import asyncio
+import atexit
 import threading
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from chronik._topics import django_state
 
 IDLE_S = 10.0
 """A thread ends after so long without work."""
-HELPERS = 2
-"""A thread that arrives at the queue calls so many more. Beside a thread that computes, each waits for the GIL, so one by one would be slow."""
+HELPERS_MAX = 2
+"""A thread that arrives at the queue calls one more, or so many if others are busy: beside a thread that computes, each waits long for the GIL."""
+
+_pools: WeakKeyDictionary[threading.Thread, Threads] = WeakKeyDictionary()
+"""The pool of each thread."""
 
 
 class Work:
@@ -80,6 +85,7 @@ class Threads:
         """So many threads were rung or started, and have not reached the queue."""
         self._count = 0
         self._idle_s = IDLE_S
+        self._is_exiting = False
 
     def submit(self, function: Callable[..., object], *arguments: object) -> Work:
         """Raises RuntimeError if there is no thread, and none can be started."""
@@ -105,17 +111,24 @@ class Threads:
                 self._arriving += 1
                 self._bells.pop().release()
 
+    def close_for_exit(self) -> None:
+        """Close, and begin no more work. Any thread may call it."""
+        self._is_exiting = True
+        self.close()
+
     def _call_thread(self) -> None:
         with self._lock:
-            if self._arriving >= len(self._queue):
+            if self._arriving >= len(self._queue) or self._is_exiting:
                 return
             self._arriving += 1
             if self._bells:
                 self._bells.pop().release()
                 return
             self._count += 1
+        thread = threading.Thread(target=self._serve, name="chronik-handler")
+        _pools[thread] = self
         try:
-            threading.Thread(target=self._serve, name="chronik-handler", daemon=False).start()
+            thread.start()
         except RuntimeError:  # the system allows no more, so the work waits for those that exist
             with self._lock:
                 self._arriving -= 1
@@ -151,7 +164,8 @@ class Threads:
         with self._lock:
             self._arriving -= 1
             work = self._take(bell)
-        for _ in range(HELPERS if work else 0):
+            busy = self._count - self._arriving - len(self._bells)
+        for _ in range(min(busy, HELPERS_MAX)):
             self._call_thread()
         self._maybe_call_loop()
         while work is not None:
@@ -167,7 +181,7 @@ class Threads:
 
     def _take(self, bell: threading.Lock) -> Work | None:
         """Return the next work, or note that the thread is idle. The caller holds the lock."""
-        if self._queue:
+        if self._queue and not self._is_exiting:
             return self._queue.popleft()
         self._bells.append(bell)
         return None
@@ -190,3 +204,14 @@ class Threads:
             self._bells.remove(bell)
             self._count -= 1
             return False
+
+
+@atexit.register
+def _finish_work() -> None:
+    """The threads of an event loop on a daemon thread are daemons, too. Python would end them in the middle of their calls."""
+    threads = [thread for thread in threading.enumerate() if thread in _pools]
+    for thread in threads:
+        _pools[thread].close_for_exit()
+    for thread in threads:
+        if thread.is_alive():
+            thread.join()

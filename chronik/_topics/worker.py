@@ -141,7 +141,8 @@ class Worker:
         self._process_places = Places()
         self._timer: asyncio.TimerHandle | None = None
         self._hand_out_timer: asyncio.TimerHandle | None = None
-        self._has_no_calls = asyncio.Event()
+        self._last_call_ended: asyncio.Future[None] | None = None
+        """A stop waits for it."""
 
     @property
     def busy(self) -> int:
@@ -225,10 +226,8 @@ class Worker:
                 await self._leave_group(self.consumer)
 
     async def _wait_for_calls(self, timeout_s: float) -> None:
-        self._has_no_calls.clear()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._has_no_calls.wait()
+        self._last_call_ended = self._loop.create_future()
+        await asyncio.wait([self._last_call_ended], timeout=timeout_s)
 
     async def _leave_group(self, consumer: ShareConsumer) -> None:
         """A call that still runs keeps its lock, so a thread then waits for it and closes the consumer."""
@@ -385,8 +384,9 @@ class Worker:
     def _free_place(self, call: Call) -> None:
         self._calls.tasks.pop(call, None)
         self._calls.advance(call, CallEvent.TASK_ENDED)
-        if not self._calls.tasks:
-            self._has_no_calls.set()
+        if self._last_call_ended is not None and not self._calls.tasks:
+            self._last_call_ended.set_result(None)
+            self._last_call_ended = None
         if not self._is_called:
             self._is_called = True
             self._loop.call_soon(self._take_jobs)

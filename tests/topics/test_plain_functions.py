@@ -149,6 +149,12 @@ def test_a_wrong_limit_is_refused(capsys, text):
     assert "write 1 or more" in capsys.readouterr().err
 
 
+async def test_a_limit_above_those_of_the_handlers_is_warned_of(kafka, caplog):
+    numbers.handler(group="g")(lambda number: None)
+    async with working(workers(), 11):
+        assert "--concurrency 11 has no effect, because the handlers allow only 10 calls" in caplog.text
+
+
 PATCHES = "from gevent import monkey; monkey.patch_all()"
 MEETING = """
 import os, threading, chronik

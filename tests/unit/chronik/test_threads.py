@@ -2,6 +2,8 @@
 
 import asyncio
 import random
+import subprocess
+import sys
 import threading
 from contextlib import closing
 from contextvars import ContextVar, copy_context
@@ -83,6 +85,35 @@ async def test_work_waits_for_the_threads_that_exist_if_no_more_can_start(pool, 
     gate.set()
     await second
     assert done == ["first", "second"]
+
+
+ON_A_DAEMON = """
+import asyncio, atexit, threading
+from chronik._topics.threads import Threads
+
+began, is_exiting = threading.Event(), threading.Event()
+
+def first():
+    began.set()
+    is_exiting.wait()
+    threading.Event().wait(0.1)
+    print("ended")
+
+async def serve():
+    pool = Threads()
+    pool.submit(first)
+    while True:
+        await pool.submit(is_exiting.wait)
+
+atexit.register(is_exiting.set)
+threading.Thread(target=asyncio.run, args=[serve()], daemon=True).start()
+began.wait()
+"""
+
+
+def test_a_program_whose_loop_never_ends_exits_after_the_work_that_has_begun():
+    done = subprocess.run([sys.executable, "-c", ON_A_DAEMON], stdout=subprocess.PIPE, text=True, timeout=WAIT_S, check=True)
+    assert done.stdout == "ended\n"
 
 
 async def test_a_result_whose_receiver_fails_holds_no_other_back(pool):
