@@ -89,11 +89,11 @@ class OpenBatch:
         return int(self._header[7])
 
     def keys_and_headers(self, first: int, stop: int) -> list[tuple[int, bytes, bytes]]:
-        """Return the offset, the key and the encoded headers of each record. Raises IndexError or ValueError if a record is malformed."""
+        """Return the offset and the key of each record, and the encoded headers of those with a key. Raises as `keys` does."""
         data = self._data
         positions = self._positions
         places = range(bisect_left(self.offsets, first), bisect_left(self.offsets, stop))
-        return [(self.offsets[place], _key(data, positions[place]), _headers(data, positions[place], positions[place + 1])) for place in places]
+        return [(self.offsets[place], *_key_and_headers(data, positions[place], positions[place + 1])) for place in places]
 
     def record(self, offset: int) -> Record:
         """Parse one record whole. Raises RecordError."""
@@ -112,34 +112,30 @@ class OpenBatch:
 
 
 def header_in(headers: bytes, name: bytes) -> bytes | None:
-    """Return the last value with this name in the encoded headers of a record. Raises IndexError or ValueError if they are malformed."""
-    if name not in headers:
+    """Return the last value with this short name in the encoded headers of a record. Raises IndexError or ValueError if they are malformed."""
+    _, found, rest = headers.rpartition(b"%c%b" % (2 * len(name), name))
+    if not found:
         return None
-    found = None
-    count, at = unsigned(headers, 0)
-    for _ in range(count >> 1):
-        own_name, at = _field(headers, at)
-        value, at = _field(headers, at)
-        if own_name == name:
-            found = value
-    return found
+    length, at = unsigned(rest, 0)
+    return None if length & 1 else rest[at : at + (length >> 1)]
 
 
-def _field(data: bytes, at: int) -> tuple[bytes, int]:
-    """Return the bytes after a length, and the position after them. Null is returned as empty."""
-    length, at = unsigned(data, at)
-    stop = at if length & 1 else at + (length >> 1)
-    return data[at:stop], stop
-
-
-def _headers(records: bytes, at: int, stop: int) -> bytes:
-    at = unsigned(records, at)[1] + 1  # the length and the attributes
-    for _ in ("timestamp", "offset"):
-        at = unsigned(records, at)[1]
-    for _ in ("key", "value"):
-        length, at = unsigned(records, at)
-        at += 0 if length & 1 else length >> 1
-    return records[at:stop]
+def _key_and_headers(records: bytes, at: int, stop: int) -> tuple[bytes, bytes]:
+    while records[at] & 0x80:  # the length
+        at += 1
+    at += 2  # its last byte, and the attributes
+    while records[at] & 0x80:  # the timestamp
+        at += 1
+    at += 1
+    while records[at] & 0x80:  # the offset
+        at += 1
+    length, at = unsigned(records, at + 1)
+    if length & 1:
+        return NO_KEY, b""
+    key_stop = at + (length >> 1)
+    key = short_key(records[at:key_stop])
+    length, at = unsigned(records, key_stop)
+    return key, records[at if length & 1 else at + (length >> 1) : stop]
 
 
 def _offset_delta(records: bytes, position: int) -> int:

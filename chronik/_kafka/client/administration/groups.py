@@ -198,7 +198,7 @@ def delete(client: Client, group: str) -> None:
         answer = client.coordinator(group).ask(request, delete_groups.DeleteGroupsResponse).results[0]
         if answer.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
             raise RefusedError(f"delete group {group}", answer.error_code, _NO_GROUP, Cause.NO_GROUP)
-        why = "it has members; stop its consumers first" if answer.error_code == ErrorCode.NON_EMPTY_GROUP else None
+        why = "it has members; stop its consumers first" if answer.error_code == ErrorCode.NON_EMPTY_GROUP else answer.error_message
         check(answer.error_code, f"delete group {group}", why)
 
     client.retry(attempt, repeatable=False)
