@@ -1,6 +1,6 @@
 """The project of `wagtail start` indexes each published page, while its worker and a node are killed.
 
-Each transaction stays open for a while after its tasks are enqueued. A task that left before the commit would not find its page.
+At the end, a transaction stays open while the worker is idle. A task that left before the commit would not find its page.
 """
 
 from tests.conformance.django_apps.deployment import Site, install
@@ -17,22 +17,23 @@ TASKS = {{"default": {{"BACKEND": "chronik.django.Backend", "OPTIONS": {options}
 OPTIONS = {"concurrency": 1}
 """With SQLite, Wagtail looks for a page's entry and then inserts it, so two tasks of one page would collide. Retries would hide other faults."""
 PUBLISH = """
-import itertools, os, time
+import os, sys, time
 import django
 
 django.setup()
 from django.db import transaction
 from home.models import HomePage
 
-for number in itertools.count():
-    if os.path.exists("stop"):
-        break
+while True:
+    number = HomePage.objects.count()
     with transaction.atomic():
         page = HomePage(title=f"word{number}x", live=False)
         HomePage.objects.get(depth=2).add_child(instance=page)
         page.save_revision().publish()
-        time.sleep(0.3)
+        time.sleep(float(sys.argv[1]))
     print("published", number)
+    if os.path.exists("stop"):
+        break
     time.sleep(0.3)
 """
 SEARCH = """
@@ -65,7 +66,15 @@ def check(folder, outbox):
         def progress():
             return min(published(), site.log("worker").count(INDEXED) // 2)
 
-        site.start("editor", "-c", PUBLISH)
+        def has_failures():
+            logs = site.log("worker") + site.log("editor")
+            return "state=FAILED" in logs or "dead letter" in logs
+
+        def wait_for_index():
+            site.wait_until("each page in the index", lambda: has_failures() or site.run("-c", SEARCH).strip() == f"{published()} of {published()}")
+            assert not has_failures(), "a task has failed"
+
+        site.start("editor", "-c", PUBLISH, "0.3")
         site.wait_for_more("pages without a worker", published)
         assert site.run("-c", SEARCH).startswith("0 of "), "pages are indexed without a worker"
         site.start("worker", *worker)
@@ -75,9 +84,9 @@ def check(folder, outbox):
         site.wait_for_more("pages after the kill of the worker", progress)
         site.kill_leader("django.default", progress)
         site.finish("editor")
-        everything = f"{published()} of {published()}"
-        site.wait_until("each page in the index", lambda: site.run("-c", SEARCH).strip() == everything)
-        assert "state=FAILED" not in site.log("worker") + site.log("editor")
-        assert "dead letter" not in site.log("worker")
+        wait_for_index()
+        site.start("editor", "-c", PUBLISH, "3")
+        site.finish("editor")
+        wait_for_index()
         assert not cluster.surprises(), cluster.surprises()
-        return f"{everything} pages are found by their titles"
+        return f"all {published()} pages are found by their titles"
