@@ -68,6 +68,16 @@ def test_records_that_the_source_deletes_first_are_reported(move):
     assert found["promoted"] and found["warnings"] == ["copied-0: the source deleted the offsets 16 to 19 before they were copied"]
 
 
+def test_records_that_the_source_thins_first_are_reported(move):
+    log = move.source.logs[0]
+    move.write(log, gap=2)
+    move.wait_for_copy()
+    log.intact = log.end + 4
+    move.write(log, gap=4)
+    move.wait_for_copy()
+    assert move.promote()["warnings"] == ["copied-0: the source deleted the finished jobs among offsets 18 to 21 before they were copied"]
+
+
 def test_own_retention_begins_with_the_promotion(move):
     move.source.settings["retention.ms"] = "1000"
     partition = move.cluster.nodes[1].partitions[move.groups[0]]

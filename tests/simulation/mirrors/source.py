@@ -34,6 +34,7 @@ class SourceLog:
     """`committed`: the offset of the group."""
 
     def __init__(self, start=0):
+        self.intact = -1
         self.batches = []
         self.start = self.end = self.committed = start
         self.epochs = {FIRST_EPOCH: start}
@@ -143,7 +144,9 @@ class SimSource:
         def offset(asked):
             log = self.logs[asked.partition_index]
             found = log.end if asked.timestamp == -1 else log.start
-            return list_offsets.ListOffsetsPartitionResponse(partition_index=asked.partition_index, error_code=log.fenced(asked), offset=found)
+            answer = list_offsets.ListOffsetsPartitionResponse(partition_index=asked.partition_index, error_code=log.fenced(asked), offset=found)
+            answer.intact_offset = log.intact if request.include_intact else -1
+            return answer
 
         partitions = list(map(offset, request.topics[0].partitions))
         return list_offsets.ListOffsetsResponse(topics=[list_offsets.ListOffsetsTopicResponse(name=TOPIC, partitions=partitions)])
