@@ -240,6 +240,12 @@ class Later(msgspec.Struct, frozen=True, omit_defaults=True):
     seams: tuple[Seam, ...]
     skip_from_ms: int = 0
     skip_until_ms: int = 0
+    missing_partitions: int = 0
+    """The topic lacks so many partitions of the backup. Their seams, the last ones, are those of empty partitions."""
+
+    @property
+    def present_partitions(self) -> int:
+        return len(self.seams) - self.missing_partitions
 
 
 class Restoration(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -21,7 +21,7 @@ class Stored(NamedTuple):
     offsets: range
     kept: Kept = ALL_KEPT
 
-    def count(self, first: int, stop: int) -> int:
+    def count_between(self, first: int, stop: int) -> int:
         """Return how many offsets from `first` to before `stop` exist."""
         return self.kept.count(max(first, self.offsets.start), min(stop, self.offsets.stop))
 
@@ -36,12 +36,12 @@ class Effect(NamedTuple):
 
 
 def unfinished_count(progress: Progress, stored: Stored) -> int:
-    return sum(stored.count(first, stop) for first, stop in _unfinished(progress))
+    return sum(stored.count_between(first, stop) for first, stop in _unfinished(progress))
 
 
 def effect_of(before: Progress, after: Progress, stored: Stored) -> Effect:
     """Compare two positions in the same records. This takes a step for each run, so it does not belong on the event loop."""
-    in_both = sum(stored.count(first, stop) for first, stop in _overlaps(_unfinished(before), _unfinished(after)))
+    in_both = sum(stored.count_between(first, stop) for first, stop in _overlaps(_unfinished(before), _unfinished(after)))
     return Effect(unfinished_count(after, stored) - in_both, unfinished_count(before, stored) - in_both)
 
 
@@ -77,5 +77,5 @@ def reset_to(progress: Progress, offset: int, keeps_unfinished: bool, stored: St
     totals = Totals(cancelled=progress.totals.cancelled)
     if keeps_unfinished:
         return Progress(replayed.end_offset, replayed.runs, totals, replayed.history)
-    totals.cancelled += replayed.runs.records + stored.count(replayed.end_offset, offset)
+    totals.cancelled += replayed.runs.records + stored.count_between(replayed.end_offset, offset)
     return Progress(offset, totals=totals, history=replayed.history)

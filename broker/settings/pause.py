@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-RETENTION_PAUSE: Final = "chronik.retention.pause"
+from chronik._jobs import settings
+
+RETENTION_PAUSE: Final = settings.RETENTION_PAUSE
 PAUSE_FORM: Final = r"([0-9]{1,15})-([0-9]{1,15})"
 
 

@@ -14,6 +14,7 @@ from chronik._jobs.settings import TAKES_LETTERS as TAKES_LETTERS
 from chronik._jobs.settings import TOPIC_GROUP as TOPIC_GROUP
 
 KEY_ORDER = "share.key.order.enable"
+OFFSET_RESET = "share.auto.offset.reset"
 INDEX_PREFIX = "__letters."
 """No share group may have it; see `broker.shares.base.topics`."""
 LETTERS = INDEX_PREFIX
@@ -48,7 +49,7 @@ SHARE.inherited(
 SHARE.inherited("share.delivery.count.limit", _T.INT, "5", "A record is given up after so many deliveries.", Range(2, 25), (2, 10), acts=True)
 SHARE.inherited("share.partition.max.record.locks", _T.INT, "2000", "Records in flight per partition.", Range(100, 10_000), (100, 4000), acts=True)
 SHARE.group_only(
-    "share.auto.offset.reset",
+    OFFSET_RESET,
     _T.STRING,
     "latest",
     "Where the group begins in a partition that it has not read: latest, earliest, or by_duration:PT1H for an hour ago.",

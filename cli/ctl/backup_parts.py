@@ -8,6 +8,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cli.ctl.command import Answer, CommandError, Exit, Session
+from cli.ctl.consequences import confirm_consequences
 from cli.ctl.output import counted, table
 from cli.ctl.times import show_time
 from cli.terminal import shown
@@ -28,13 +29,14 @@ class Asking(NamedTuple):
     yes: bool
 
     def only_shown(self, preview: Answer) -> Answer:
-        return Answer({**preview.data, "dry_run": True}, [*preview.text, "", "dry run: nothing was changed"], preview.code)
+        lines = [*preview.text, "", *preview.data.get("warnings", ()), "dry run: nothing was changed"]
+        return Answer({**preview.data, "dry_run": True}, lines, preview.code)
 
     def confirm(self, preview: Answer, question: str) -> None:
         """Raises CommandError unless the change is wanted. Standard output is for the result alone."""
         if self.session.output_format == "text" or not self.yes:
             print(shown("\n".join(preview.text) + "\n", sys.stderr), file=sys.stderr, flush=True)
-        self.session.confirm(question, self.yes)
+        confirm_consequences(self.session, preview.data.get("warnings", ()), question, self.yes, always_asks=True)
 
 
 def source_of(answer: Any) -> str:

@@ -10,6 +10,7 @@ import typer
 from cli.ctl import backup_parts
 from cli.ctl.backup_parts import Asking, source_of
 from cli.ctl.command import ADMIN_CHANGE, REGISTRY, Answer, Session, command, usage
+from cli.ctl.consequences import confirm_consequences
 from cli.ctl.moves import NoWaitFlag, YesFlag
 from cli.ctl.output import table
 from cli.ctl.task import ThrottleFlag, describe, follow
@@ -111,6 +112,9 @@ def _restore_topic(asking: Asking, request: dict[str, Any], no_wait: bool) -> An
         request = {**request, "at_ms": planned["backup_time_ms"]}
         if "skip_until_ms" in planned:
             request["skip_until_ms"] = planned["skip_until_ms"]  # what is written while the operator reads the preview is kept
+    elif request["name"] in (None, request["topic"]):  # its queues get their positions back
+        warnings = session.admin().post(PATH, {**request, "dry_run": True}).get("warnings", ())
+        confirm_consequences(session, warnings, f"Restore {request['topic']}?", asking.yes, always_asks=False)
     started = session.admin().post(PATH, request)
     task_id = started["task"]
     begun = f"task {task_id} restores {started['name']} from {source_of(started)}"

@@ -152,3 +152,20 @@ def test_an_action_spares_jobs_that_arrive_after_the_count(console, cluster):
         tab(console, "Running").click()
         expect(console.row("mails:0:30")).to_contain_text("<img src=x onerror=alert(1)>")
         expect(console.page.locator("main img")).to_have_count(0)
+
+
+def test_a_reset_shows_the_jobs_that_it_keeps_or_cancels(console, cluster):
+    with client_of(cluster) as client:
+        topics.create(client, "parcels", 1, 1, {})
+        share_groups.reset(client, "packers", {("parcels", 0): 0})
+    send(cluster, "parcels", *[("ada", f"parcel {number}") for number in range(3)])
+    console.open("groups/packers")
+    for choice, left in (("true", 3), ("", 0)):
+        console.button("Reset offsets").click()
+        console.fill({"Move": "latest", "Unfinished jobs before that": choice}, console.dialog)
+        console.button("Preview").click()
+        expect(console.button("Apply")).to_be_visible()
+        expect(console.dialog.get_by_text("Unfinished jobs that this cancels: 3")).to_have_count(0 if left else 1)
+        console.button("Apply").click()
+        expect(console.dialog).to_be_hidden()
+        assert len(data(cluster, "jobs packers --waiting")["jobs"]) == left

@@ -243,8 +243,8 @@ def test_keys_stay_in_order_when_producers_have_created_the_topic_with_one_parti
     stopped = in_transaction(cluster, topic)
     write(stopped, topic, [b"never committed"])
     send(None)
-    refusal = restore(cluster, f"{topic} --at {at_ms} {KEEP} --yes", code=2)
-    assert "has 1 partitions now and had 5" in refusal and "copy the later records by key" in refusal
+    shown = restore(cluster, f"{topic} --at {at_ms} {KEEP} --dry-run")
+    assert "it gets its 5 partitions back" in shown and "copy them by key" in shown
 
     restore(cluster, f"{topic} --at {at_ms} --replace --yes")
     reading = f"consume {topic}-replaced --format json"

@@ -305,6 +305,21 @@ def test_a_share_group_that_is_reset_here_stays_reset_under_the_next_coordinator
     assert position_after_round(7, {}) == 7
 
 
+@pytest.mark.parametrize(("lag", "repeats"), [(1, 12), (13, 0), (-1, 13)])
+def test_a_promotion_first_counts_the_jobs_that_run_again_if_the_source_tells_only_offsets(begin, lag, repeats):
+    move = begin()
+    move.source.serve_share_group(lag)
+    move.write(move.source.logs[0], 15)
+    move.source.logs[0].committed = 2
+    move.create()
+    move.wait_for_copy()
+    plan = move.promote(dry_run=True)
+    assert plan["repeated_jobs"] == repeats
+    assert any(f"up to {repeats} jobs of group {GROUP} will run again" in text for text in plan["warnings"]) == bool(repeats)
+    assert move.promote()["promoted"]
+    assert move.cluster.nodes[1].partitions[move.groups[0]].shares.groups[GROUP].start_offset == 2
+
+
 def test_delete(move):
     assert "--delete-topics" in move.ask("delete", "old", False)["error"]
     assert move.ask("delete", "old", True)["deleted_topics"] == [TOPIC]

@@ -61,3 +61,9 @@ def test_random_replacements_and_restores_of_positions_match_the_model(seed):
 def test_transactions_stay_whole_when_later_records_are_kept(seed):
     counts = run_seed(seed, "later").counts
     assert [name for name in ("kept_all", "skipped_span", "killed") if not counts[name]] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, SEEDS + 1))
+def test_later_records_and_delayed_jobs_are_kept_in_a_topic_with_fewer_partitions(seed):
+    run_seed(seed, "replacements", scene="fewer_partitions")

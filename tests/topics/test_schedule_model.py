@@ -8,6 +8,8 @@ import pytest
 
 import chronik
 from chronik._jobs.client.provisioning import ensure_topic
+from chronik._jobs.settings import RETENTION_PAUSE
+from chronik._kafka.client.administration import topics
 from chronik._topics import rollouts
 from chronik._topics.schedules import ticker
 from chronik._topics.schedules.rules import rule_of
@@ -116,3 +118,22 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
                     model.waiting = None
                     assert dues == model.runs, number
     assert len(dues) >= 3 and stale >= 3
+
+
+@pytest.mark.parametrize("restored", [("topic", QUEUE), ("broker", "")])
+def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(kafka, monkeypatch, caplog, restored):
+    dues = []
+    report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
+    process = Process(100, 0)
+    monkeypatch.setattr(rollouts, "describe_members", lambda *_: {"members": [{"member": process.member}]})
+    model = Model(1_700_000_000)
+    with client_of(kafka) as client, SlowStore(client, model) as store:
+        ensure_topic(client, QUEUE, create_topic)
+        for pause_s in (0, 350, 0, 50):
+            model.now_s += pause_s
+            if pause_s == 350:
+                topics.change_settings(client, *restored, {RETENTION_PAUSE: f"0-{1000 * model.now_s}"})
+            process.ticker._attempt(client, store, process.member)
+            assert not store.sent or store.arrive(*store.sent.pop())
+            kafka.run(report)
+    assert dues == [1_700_000_400] and "skips its ticks until then" in caplog.text

@@ -2,6 +2,7 @@
 
 from random import Random
 
+import msgspec
 import pytest
 
 from broker.backup.restore.topic.later.planning import expected_shift
@@ -9,7 +10,8 @@ from broker.backup.restore.topic.later.positions import Joint, carried_over
 from broker.backup.restore.topic.saved_positions import Committed, SavedGroup
 from broker.metadata.records import Seam
 from broker.partition.runs import Run, RunTable
-from broker.partition.shares import Progress
+from broker.partition.shares import LetterEvent, LetterEventKind, Progress
+from broker.settings.share_groups import LETTERS
 
 PLACE = ("orders", 0)
 CONTINUED = Seam(cut_offset=10, start_offset=10, aligned=True, returned_end=0)
@@ -145,3 +147,17 @@ def test_a_group_that_has_changed_its_kind_keeps_nothing_of_the_backup():
     assert resumed(queue(4), consumer(3), RECREATED) == consumer(13)
     as_queue = resumed(consumer(4), queue(3), RECREATED)
     assert (as_queue.offsets, jobs_of(as_queue)) == ({}, (13, []))
+
+
+@pytest.mark.parametrize(("name", "returned"), [("billing", Run(5, 6, due_ms=900)), (LETTERS, Run(5, 6, failure="label"))])
+def test_delayed_jobs_and_open_letters_come_back_without_the_later_ones_that_are_finished(name, returned):
+    then, now = queue(10, returned), queue(4, Run(1, 2, deliveries=2))
+    then.name = now.name = name
+    assert jobs_of(resumed(then, now, RECREATED)) == (14, [returned, Run(11, 12, deliveries=2)])
+
+
+def test_closed_letters_and_deduplication_ids_move_with_their_records():
+    then, now = queue(10), queue(6)
+    then.queues[PLACE].history = [LetterEvent(LetterEventKind.RESENT, 2, 3)]
+    now.queues[PLACE].history = [LetterEvent(LetterEventKind.DISCARDED, 1, 3), LetterEvent(LetterEventKind.COPY_SEEN, 5)]
+    assert [msgspec.structs.astuple(one) for one in resumed(then, now, RECREATED).queues[PLACE].history] == [(1, 2, 3), (2, 11, 13), (0, 5, 0)]

@@ -68,7 +68,7 @@ class StartRestore(OperationBase, frozen=True, omit_defaults=True):
 
 
 def _check_unchanged(present: TopicImage | None, later: r.Later) -> None:
-    if present is None or present.topic_id != later.topic_id or len(present.partitions) != len(later.seams):
+    if present is None or present.topic_id != later.topic_id or len(present.partitions) != later.present_partitions:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "The topic was deleted, replaced or given more partitions just now; try again.")
 
 

@@ -9,17 +9,21 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from broker.backup.archive import moment
+from broker.backup.archive import Chain, moment
 from broker.backup.restore.topic.choosing import Found, SavedTopic
+from broker.backup.restore.topic.effects import Effects
 from broker.backup.restore.topic.later.api import Ends, Replaced
-from broker.backup.restore.topic.later.planning import CannotKeep, expected_shift, seams_of
-from broker.backup.restore.topic.later.positions import Joint, carried_over
+from broker.backup.restore.topic.later.planning import CannotKeep, seams_of
+from broker.backup.restore.topic.later.positions import Joint, carried_over, effects_of_keeping, joints_of
 from broker.backup.restore.topic.saved_positions import SavedGroup
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.levels import RELEASE_0_7, is_finalized, not_finalized_text
 from broker.metadata.records import Later, Seam
 from broker.node.health.problems import named
 from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
+from broker.partition.shares import Progress
+from broker.settings.share_groups import LETTERS
 from chronik._kafka.errors import KafkaError
 
 Json = Mapping[str, Any]
@@ -31,7 +35,7 @@ GONE = "what the earlier topic got after this backup does not come back, so take
 
 
 class Keeping(NamedTuple):
-    """`ends`: of the partitions of the `present` topic."""
+    """`ends`: of the partitions of the `present` topic, and an empty one for each that only the backup has."""
 
     present: TopicImage
     later: Later
@@ -69,11 +73,16 @@ async def plan(found: Found, saved: SavedTopic, image: MetadataImage, span: rang
     ends = await _patiently(present, partial(replaced.ends, present.topic_id))
     if is_compacted:
         ends = [replace(one, compacted_end=0) for one in ends]
+    missing = max(len(saved.topic.partitions) - len(ends), 0)
+    if missing and not is_finalized(image, RELEASE_0_7):
+        reason = not_finalized_text(RELEASE_0_7, f"--keep-later for {present.name}, which has fewer partitions than it had,")
+        raise Refused("older_version", reason, "or add the missing partitions with chronik topic alter")
+    ends += [Ends(0, 0)] * missing
     try:
         seams = seams_of(saved, present, ends)
     except CannotKeep as error:
         raise Refused("invalid_request", str(error), error.hint) from error
-    return Keeping(present, Later(present.topic_id, seams, span.start, span.stop), ends)
+    return Keeping(present, Later(present.topic_id, seams, span.start, span.stop, missing), ends)
 
 
 def remarks_on(keeping: Keeping, saved: SavedTopic, config: TopicConfig, backup_age_ms: int) -> list[str]:
@@ -91,6 +100,9 @@ def remarks_on(keeping: Keeping, saved: SavedTopic, config: TopicConfig, backup_
         remarks.append(GONE)
     if len(later.seams) > len(saved.topic.partitions):
         remarks.append(f"it keeps the {len(later.seams)} partitions that it has now, so a key's later records may be read before its earlier ones")
+    if later.missing_partitions:
+        counts = f"it gets its {len(later.seams)} partitions back, and the later records stay in the first {later.present_partitions}"
+        remarks.append(f"{counts}, so the records of a key may be read out of order; docs/operations/undo-a-mistake.md shows how to copy them by key")
     if config.compacted and later.skip_until_ms:
         remarks.append("where compaction has removed a value for a skipped one, the key gets an older value")
     if config.compacted and backup_age_ms > config.delete_retention_ms:
@@ -113,27 +125,48 @@ def _descends_from(keeping: Keeping, saved: SavedTopic) -> bool:
     return all(one.shift == 0 and saved.topic.topic_id in dict(one.ancestors) for one in keeping.ends[: len(saved.topic.partitions)])
 
 
-async def preview_keeping(changes: Json, keeping: Keeping, saved: Sequence[SavedGroup], replaced: Replaced) -> Json:
+async def preview_keeping(
+    changes: Json, keeping: Keeping, backup: SavedTopic, saved: Sequence[SavedGroup], replaced: Replaced
+) -> tuple[Json, Effects]:
     """Adds to `replacing.preview`. The `queues` of `saved` must be filled. Raises Refused."""
     topic = keeping.present
     present = (await _patiently(topic, partial(replaced.positions, topic, topic.topic_id, final=False))).groups
-    joints = [Joint(seam, expected_shift(seam)) for seam in keeping.later.seams]
     partitions = [{**row, "kept": [kept.start, kept.stop]} for row, kept in zip(changes["partitions"], keeping.kept, strict=True)]
-    now, then = _starts(present), _starts(saved)
-    queues = {one.name for one in saved if one.queue_topics}
-    rows = []
-    for place, restored in sorted(_starts(carried_over(saved, present, joints)).items()):
-        joint = joints[place[1]]
-        goes_back = place in then and (place not in now or joint.returns_to(then[place], place[0] in queues))
+    joints = joints_of(keeping.later)
+    restored = [
+        range(backup.chains.get(number, Chain()).log_start_offset, max(joint.seam.cut_offset, kept.stop + joint.shift))
+        for number, (joint, kept) in enumerate(zip(joints, keeping.kept, strict=True))
+    ]
+    rows = await asyncio.to_thread(_position_rows, saved, present, joints)
+    effects = await asyncio.to_thread(effects_of_keeping, saved, present, joints, restored, bool(keeping.later.skip_until_ms))
+    return {**changes, "partitions": partitions, "positions": rows}, effects
+
+
+def _position_rows(saved: Sequence[SavedGroup], present: Sequence[SavedGroup], joints: Sequence[Joint]) -> list[Json]:
+    carried = carried_over(saved, present, joints)
+    now = _starts(present)
+    then = _starts(saved)
+    saved_queues = _queues(saved)
+    queues = _queues(carried)
+    rows: list[Json] = []
+    for place, restored in sorted(_starts(carried).items()):
+        if place in queues:
+            goes_back = queues[place] is saved_queues.get(place)
+        else:
+            goes_back = place in then and (place not in now or joints[place[1]].returns_to(then[place], is_queue=False))
         note = "reads again from there" if goes_back else "goes on where it is"
         rows.append({"group": place[0], "partition": place[1], "now": now.get(place), "restored": restored, "note": note})
-    return {**changes, "partitions": partitions, "positions": rows}
+    return rows
+
+
+def _queues(groups: Sequence[SavedGroup]) -> dict[tuple[str, int], Progress]:
+    return {(one.name, number): progress for one in groups if one.name != LETTERS for (_, number), progress in one.queues.items()}
 
 
 def _starts(groups: Sequence[SavedGroup]) -> dict[tuple[str, int], int]:
     """The first unfinished offset, by group and partition."""
     offsets = {(one.name, number): committed.offset for one in groups for (_, number), committed in one.offsets.items()}
-    return offsets | {(one.name, number): progress.start_offset for one in groups for (_, number), progress in one.queues.items()}
+    return offsets | {place: progress.start_offset for place, progress in _queues(groups).items()}
 
 
 async def _patiently(topic: TopicImage, ask: Callable[[], Awaitable[_T]]) -> _T:

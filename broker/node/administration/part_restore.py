@@ -13,9 +13,10 @@ import msgspec
 
 from broker.backup.archive import Chain, Manifest, moment
 from broker.backup.restore.topic.choosing import backup_at
-from broker.backup.restore.topic.fitting import GroupPlan, Stored, plan_group
+from broker.backup.restore.topic.effects import report_of
+from broker.backup.restore.topic.fitting import GroupPlan, plan_group
 from broker.backup.restore.topic.records import records_of
-from broker.backup.restore.topic.saved_positions import SavedGroup, one_group, read_queues
+from broker.backup.restore.topic.saved_positions import Committed, SavedGroup, one_group, read_queues
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_5, is_finalized, not_finalized_text
 from broker.metadata.operations.acls import CreateAcls
@@ -25,6 +26,7 @@ from broker.node.administration.topic_restore import SCHEMAS_TOPIC
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.refused import Refused
+from broker.partition.positions import Stored
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Acl
@@ -61,7 +63,8 @@ class PartRestores:
                 await member.positions.store(plan.group, topics, restoring=False)
         except KafkaError as error:
             raise _group_refusal(name, error) from error
-        return {**_backup(found.manifest), "group": name, "members": plan.members, "positions": plan.rows, "remarks": remarks}
+        shown = {"group": name, "members": plan.members, "positions": plan.rows, "remarks": remarks}
+        return {**_backup(found.manifest), **shown, **report_of(plan.effects)}
 
     async def _plan(self, saved: SavedGroup, image: MetadataImage, topics: Mapping[str, TopicImage]) -> GroupPlan:
         member = self._member()
@@ -73,10 +76,11 @@ class PartRestores:
         present = await member.positions.group(saved.name)
         bounds = await member.positions.bounds(existing.values())
         kept = await member.positions.kept(existing.values())
-        now = {(topic, number): offset for topic, number, offset in present.offsets}
-        if present.is_queue:
-            starts = await member.shares.positions.read(saved.name, existing.values())
-            now = {place: starts[partition].start_offset for place, partition in existing.items() if starts[partition].start_offset >= 0}
+        now = SavedGroup(saved.name, {(topic, number): Committed(offset, "") for topic, number, offset in present.offsets})
+        for place, partition in existing.items() if present.is_queue else ():
+            packed = (await member.shares.positions.stored(partition)).get(saved.name)
+            if packed is not None:
+                now.queues[place] = await member.remote.backup_store.on_thread(packed.unpack)
         others = {name for name, _ in existing if topics[name].topic_id != image.topics[name].topic_id}
         stored = {place: Stored(bounds[partition], kept[partition]) for place, partition in existing.items()}
         return await member.remote.backup_store.on_thread(partial(plan_group, saved, present.members, now, stored, others))

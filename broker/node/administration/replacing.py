@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import count
@@ -9,11 +10,14 @@ from typing import Any
 
 from broker.backup.archive import Chain
 from broker.backup.restore.topic.choosing import SavedTopic
+from broker.backup.restore.topic.effects import Effects, Fork, of_replacement
+from broker.backup.restore.topic.later.api import Ends, Replaced
 from broker.backup.restore.topic.saved_positions import SavedGroup
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.topic_names import TOPIC_NAME_LENGTH_MAX, folded
 from broker.node.parts.positions import GroupPositions, PresentGroup
 from broker.settings.pause import RETENTION_PAUSE
+from broker.settings.share_groups import LETTERS, OFFSET_RESET
 from chronik._kafka.errors import KafkaError
 
 Json = Mapping[str, Any]
@@ -45,6 +49,27 @@ async def preview(
     }
 
 
+async def replacement_effects(
+    present: TopicImage | None, saved: SavedTopic, groups: Sequence[SavedGroup], replaced: Replaced, image: MetadataImage
+) -> Effects:
+    """Compare the saved queues, which must be filled, with those of the topic that is replaced. Raises KafkaError."""
+    now: Sequence[SavedGroup] = ()
+    ends: list[Ends] = []
+    if present is not None:
+        now = (await replaced.positions(present, present.topic_id, final=False)).groups
+        ends = await replaced.ends(present.topic_id)
+    is_original = present is not None and present.topic_id == saved.topic.topic_id
+    forks = []
+    for number, end in enumerate(ends + [Ends(0, 0)] * (len(saved.topic.partitions) - len(ends))):
+        chain = saved.chains.get(number, Chain())
+        common_end = end.end_offset if is_original else dict(end.ancestors).get(saved.topic.topic_id, 0)
+        forks.append(
+            Fork(range(chain.log_start_offset, chain.end_offset), range(end.start_offset, end.end_offset), min(common_end, chain.end_offset))
+        )
+    from_start = {group for group, configs in image.group_configs.items() if configs.get(OFFSET_RESET) == "earliest"}
+    return await asyncio.to_thread(of_replacement, groups, now, forks, from_start)
+
+
 def _partitions(present: TopicImage | None, saved: SavedTopic, bounds: Mapping[bytes, range]) -> list[Json]:
     """The offsets of each are a pair: the log start, and the end."""
     now = {one.partition: bounds.get(one.group_id) for one in present.partitions} if present is not None else {}
@@ -71,5 +96,5 @@ def _positions(topic: str, groups: Sequence[SavedGroup], readers: Sequence[Prese
         note = "" if place in restored else "not in the backup, so auto.offset.reset decides"
         rows.append({"group": place[0], "partition": place[1], "now": now.get(place), "restored": restored.get(place), "note": note})
     queues = {one.name: "not in the backup, so share.auto.offset.reset decides" for one in readers if one.is_queue}
-    queues |= {one.name: "a queue; its unfinished jobs come back" for one in groups if one.queue_topics}
+    queues |= {one.name: "a queue; its unfinished jobs come back" for one in groups if one.queue_topics and one.name != LETTERS}
     return [*rows, *({"group": name, "partition": None, "now": None, "restored": None, "note": note} for name, note in sorted(queues.items()))]

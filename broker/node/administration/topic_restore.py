@@ -10,12 +10,13 @@ from typing import Any
 from broker.backup.archive import Archive, Damaged, moment
 from broker.backup.restore.cluster.adapting import saved_settings
 from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with, topic_in
+from broker.backup.restore.topic.effects import report_of
 from broker.backup.restore.topic.exposure import is_exposed
-from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, read_queues
+from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, letters_of, read_queues
 from broker.backup.restore.topic.settings import Definition, define
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, is_finalized, not_finalized_text
+from broker.metadata.levels import RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, is_finalized, not_finalized_text
 from broker.metadata.operations.renaming import check_replaceable
 from broker.metadata.operations.restores import FEATURE, KEEPING, REPLACING, StartRestore
 from broker.metadata.operations.topics import NewTopic
@@ -26,7 +27,7 @@ from broker.metadata.topic_names import check_topic_name
 from broker.node.administration.backup_reading import accept_gaps, read_backup
 from broker.node.administration.keeping_later import GONE, Keeping, plan, preview_keeping, remarks_on, skipped_span
 from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
-from broker.node.administration.replacing import name_for_replaced, preview
+from broker.node.administration.replacing import name_for_replaced, preview, replacement_effects
 from broker.node.administration.room import Room
 from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
@@ -35,6 +36,8 @@ from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
 from broker.remote.bucket import Readable
 from broker.settings.broker import OPEN_WITHOUT_ACLS
+from broker.settings.share_groups import LETTERS
+from chronik._jobs.settings import SCHEDULE_PREFIX
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 Json = Mapping[str, Any]
@@ -124,6 +127,8 @@ class RestoreRequests:
             *(_group_remarks(groups, is_finalized_now) if keeping is None else ()),
             *definition.remarks,
         ]
+        if name.startswith(SCHEDULE_PREFIX) and name == topic:
+            remarks.append("the schedule skips the ticks that are due before the restore ends, because they may have run")
         if at_ms is None and has_predecessor(image, saved.topic):
             remarks.append(f"an earlier topic {topic} was deleted or replaced, and this is its successor; for the earlier one, add --at with a time")
         answer = {
@@ -139,10 +144,11 @@ class RestoreRequests:
         }
         if dry_run:
             changes = await preview(present, saved, definition.configs, groups if is_finalized_now else [], self._member().positions)
-            if keeping is not None:
-                await read_backup(self._member(), partial(read_queues, found, groups))
-                changes = await preview_keeping(changes, keeping, groups, self._member().replaced)
-            return {**answer, "changes": changes}
+            if keeping is None:
+                return {**answer, "changes": changes, **await self._count_jobs(found, saved, groups if name == topic else [], present)}
+            await read_backup(self._member(), partial(read_queues, found, groups))
+            changes, effects = await preview_keeping(changes, keeping, saved, groups, self._member().replaced)
+            return {**answer, "changes": changes, **report_of(effects)}
 
         new = NewTopic(name, partitions, definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
         positions = is_finalized_now and (bool(groups) or replace)
@@ -150,6 +156,15 @@ class RestoreRequests:
         restoration = Restoration(new.topic_id, source_id, manifest.number, manifest.time_ms, offsets, "; ".join(remarks), positions, later=later)
         operation = StartRestore(new, restoration, what, self._base.wall_time_ms(), bytes_per_second, keep_as if present is not None else "")
         return {"task": str(await self._submit(operation)), **answer}
+
+    async def _count_jobs(self, found: Found, saved: SavedTopic, groups: Sequence[SavedGroup], present: TopicImage | None) -> Json:
+        """A count never prevents the restore, which also helps if a partition is lost."""
+        member = self._member()
+        try:
+            await read_backup(member, partial(read_queues, found, groups))
+            return report_of(await replacement_effects(present, saved, groups, member.replaced, self._base.image()))
+        except (KafkaError, Refused) as error:
+            return {**report_of({}), "warnings": [f"this may repeat or drop jobs that could not be counted: {error}"]}
 
     async def _keeping(self, found: Found, saved: SavedTopic, span: range, definition: Definition) -> tuple[Keeping | None, list[str]]:
         """The plan for the later records, and its remarks."""
@@ -218,8 +233,10 @@ class RestoreRequests:
         return found
 
     async def _groups(self, found: Found, topic: TopicImage, name: str) -> SavedGroups:
-        """Under another name it is a copy to look at, which no group reads."""
-        return await read_backup(self._member(), partial(groups_of_topic, found, topic)) if name == topic.name else SavedGroups([], [])
+        """Under another name it is a copy to look at, which no group reads. Its closed letters stay closed."""
+        if name == topic.name:
+            return await read_backup(self._member(), partial(groups_of_topic, found, topic))
+        return SavedGroups(letters_of(topic, topic.name) if is_finalized(self._base.image(), RELEASE_0_7) else [], [])
 
     def _define(self, found: Found, saved: SavedTopic, name: str) -> Definition:
         """A backup of 0.3.0 lacks the settings of its nodes. Most likely they were today's."""
@@ -274,6 +291,7 @@ def _repetition_remarks(image: MetadataImage, what: str, keep_as: str) -> list[s
 
 
 def _group_remarks(groups: Sequence[SavedGroup], have_positions: bool) -> list[str]:
+    groups = [one for one in groups if one.name != LETTERS]
     if not groups:
         return []
     if have_positions:

@@ -20,6 +20,7 @@ from broker.metadata.levels import RELEASE_0_6, is_finalized
 from broker.metadata.restores import is_whole
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.partition import Partition
+from broker.settings.share_groups import LETTERS
 from broker.shares.base.peers import PeerCall, Peers, called_back
 from broker.shares.operators.positions import Positions
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -105,12 +106,16 @@ class GroupPositions:
 
         `restoring`: the topics must still be closed, so that a late call changes nothing. Otherwise the group must have no members.
         """
+        if group.name != LETTERS:
+            await self._store_in_coordinator(group, topics, restoring)  # first, because it must know all topics with state of the group
+        for (name, number), progress in group.queues.items():
+            await self._queues.store(group.name, topics[name].partitions[number].group_id, progress.pack(), restoring)
+
+    async def _store_in_coordinator(self, group: SavedGroup, topics: Mapping[str, TopicImage], restoring: bool) -> None:
         await self._coordination.internal_topics.ensure(GROUPS_TOPIC)
         offsets = [(topics[name].topic_id, number, *committed) for (name, number), committed in group.offsets.items()]
         change = _GroupChange(group.name, offsets, [topics[name].topic_id for name in group.queue_topics], restoring)
         await self._change_group.ask(self._peers.leader_of(self._coordinator_partition(group.name)), change)
-        for (name, number), progress in group.queues.items():  # after their coordinator, which must know all topics with state of the group
-            await self._queues.store(group.name, topics[name].partitions[number].group_id, progress.pack(), restoring)
 
     def _coordinator_partition(self, group: str) -> GroupId:
         number = self._coordination.groups.partition_of(group)

@@ -9,7 +9,7 @@ from typing import TypeVar
 import msgspec
 
 from broker.backup.restore.topic.later.api import Chunk, Ends, PresentGroups, Writer
-from broker.backup.restore.topic.saved_positions import Committed, SavedGroup
+from broker.backup.restore.topic.saved_positions import Committed, SavedGroup, letters_of
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.coordinators import Coordinators
@@ -104,6 +104,7 @@ class ReplacedTopics:
         for reader in readers:
             offsets = {(topic.name, number): Committed(offset, metadata) for number, offset, metadata in reader.offsets if number < count}
             groups.append(SavedGroup(reader.name, offsets, {topic.name: reader.queue_partitions} if reader.queue_partitions else {}))
+        groups += letters_of(self._topic(replaced_id), topic.name)
         queues = [one for one in groups if one.queue_topics]
         for partition in self._topic(replaced_id).partitions[:count] if queues else ():
             stored = await self._queues.stored(partition.group_id)

@@ -63,5 +63,9 @@ def with_tick(state: State, offset: int, rule: Rule, now_s: int) -> State:
     return State(offset, rule.text, rule.after(due_s), due_s, Run(offset, due_s))
 
 
+def without_ticks_until(state: State, offset: int, rule: Rule, until_s: int) -> State:
+    return State(offset, rule.text, rule.after(until_s), state.ticked_s, state.run)
+
+
 def with_manual_run(state: State, offset: int, now_s: int) -> State:
     return State(offset, state.rule, state.next_s, state.ticked_s, Run(offset, now_s, is_manual=True))

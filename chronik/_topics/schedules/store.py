@@ -10,8 +10,8 @@ import msgspec
 from chronik._jobs.client.provisioning import request_topic
 from chronik._jobs.client.requests import ask
 from chronik._jobs.queries import JobQuery, JobState
-from chronik._jobs.settings import SCHEDULE_PREFIX
-from chronik._kafka.client.administration import share_groups
+from chronik._jobs.settings import RETENTION_PAUSE, SCHEDULE_PREFIX
+from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
@@ -30,6 +30,8 @@ TOPIC_SETTINGS = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.b
 """A limit of age would delete the state of a yearly schedule."""
 SEARCHED_RECORDS = (1, 16, 10_000)
 """The steps of the search for the state. Each process can have left an invalid record after it."""
+CLOCK_SKEW_MS = 60_000
+"""A pause of retention that ends further ahead was set by an operator, and not by a restore."""
 _UNFINISHED = frozenset(JobState) - {JobState.DYING}
 
 
@@ -70,6 +72,8 @@ class Store:
         self._client = client
         self._topic = topic
         self._producer = Producer(client, is_idempotent=False)  # a second copy of a record is invalid anyway
+        self._restored: tuple[bytes, int] | None = None
+        """It has the id of the topic, and the result of `restored_s`."""
 
     def __enter__(self) -> Self:
         return self
@@ -84,6 +88,18 @@ class Store:
         offset = end if state is None or state.run is None else state.run.offset
         answer = ask(self._client, self._topic, JobQuery(self._topic, 0, offset, offset + 1, _UNFINISHED))
         return Look(state, reader.topic_id, end, answer.wall_ms, is_busy=offset < end and bool(answer.spans))
+
+    def restored_s(self, look: Look) -> int:
+        """Return when the topic, or its cluster, was restored from a backup, or 0. The state may lack ticks that have run until then."""
+        if self._restored is None or self._restored[0] != look.topic_id:
+            pause = ""
+            with ignoring(ErrorCode.TOPIC_AUTHORIZATION_FAILED):
+                pause = next(
+                    (row["value"] or "" for row in topics.settings(self._client, "topic", self._topic) if row["name"] == RETENTION_PAUSE), ""
+                )
+            until_ms = int(pause.partition("-")[2] or 0)
+            self._restored = look.topic_id, until_ms // 1000 if until_ms <= look.now_ms + CLOCK_SKEW_MS else 0
+        return self._restored[1]
 
     def maybe_change(self, look: Look, state: State) -> bool:
         """Returns False if another record has come first. The value is the argument of the run."""

@@ -19,7 +19,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._topics.errors import explained
 from chronik._topics.rollouts import is_claimed, members_of, rule_mark
 from chronik._topics.schedules.rules import Rule
-from chronik._topics.schedules.states import State, with_rule, with_tick
+from chronik._topics.schedules.states import State, with_rule, with_tick, without_ticks_until
 from chronik._topics.schedules.store import PREFIX, Look, Store, create_topic, skip_runs_of_deleted_group
 
 log = logging.getLogger("chronik")
@@ -97,7 +97,12 @@ class Ticker:
             return standby_s - late_s
         if look.is_busy:
             return standby_s + max(SOON_S, late_s / 10)
-        self._maybe_write(store, look, with_tick(state, look.end, self._rule, look.now_s))
+        restored_s = store.restored_s(look)
+        if state.next_s > restored_s:
+            self._maybe_write(store, look, with_tick(state, look.end, self._rule, look.now_s))
+        elif self._maybe_write(store, look, without_ticks_until(state, look.end, self._rule, restored_s)):
+            restored = datetime.fromtimestamp(restored_s, self._rule.zone)
+            log.warning("Schedule %s was restored from a backup at %s, and skips its ticks until then, which may have run", self._name, restored)
         return 0.0
 
     def _maybe_set_rule(self, client: Client, store: Store, look: Look, member: str) -> float:

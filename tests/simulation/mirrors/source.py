@@ -15,6 +15,8 @@ from chronik._kafka.protocol._generated import (
     offset_fetch,
     offset_for_leader_epoch,
 )
+from chronik._kafka.protocol._generated import describe_share_group_offsets as shares
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.protocol.headers import decode_request_header
 
@@ -97,6 +99,22 @@ class SimSource:
             (offset_fetch.OffsetFetchRequest, 7, self._committed),
         )
         self._served = {one[0].api_key: one for one in served}
+
+    def serve_share_group(self, lag):
+        """Its group becomes a share group of Kafka 4, which tells the first unfinished offset and a `lag` for each partition."""
+
+        def describe(request):
+            partitions = [
+                shares.DescribeShareGroupOffsetsResponsePartition(partition_index=number, start_offset=log.committed, lag=lag)
+                for number, log in enumerate(self.logs)
+            ]
+            topics = [shares.DescribeShareGroupOffsetsResponseTopic(topic_name=TOPIC, partitions=partitions)]
+            groups = [shares.DescribeShareGroupOffsetsResponseGroup(group_id=one.group_id, topics=topics) for one in request.groups]
+            return shares.DescribeShareGroupOffsetsResponse(groups=groups)
+
+        self.group_protocol = "share"
+        served = (shares.DescribeShareGroupOffsetsRequest, 1, describe), (FindCoordinatorRequest, 3, lambda _: FindCoordinatorResponse(node_id=1))
+        self._served |= {one[0].api_key: one for one in served}
 
     def know_only(self, versions):
         """`versions` has the last version for each API key."""

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.operations.operations import NewTopic
 from broker.metadata.tasks import CANCELLED, DONE, RUNNING
+from broker.partition.runs import Run
+from broker.partition.shares import Progress
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.offset_commit import OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic
 from chronik._kafka.records.builder import build_batch
@@ -42,7 +44,7 @@ class Replacements(TopicRestores):
 
     def steps(self):
         self._keep(0)
-        self._repeat(lambda node: node.base.controller.create_topics([NewTopic(TOPIC, 1, 3)], 5_000, False), lambda: TOPIC in self._image().topics)
+        self._create(1)
         self._repeat(
             lambda node: node.progress.member.coordination.internal_topics.ensure(GROUPS_TOPIC), lambda: GROUPS_TOPIC in self._image().topics
         )
@@ -56,10 +58,62 @@ class Replacements(TopicRestores):
         self._wait("all nodes", lambda: len(self._serving()) == len(self.cluster.nodes))
         self._check_names()
 
+    def fewer_partitions(self):
+        """The topic had three partitions, and was created again with one. A delayed job of the backup comes back, and no finished one."""
+        self._keep(0)
+        self._create(3)
+        self._repeat(
+            lambda node: node.progress.member.coordination.internal_topics.ensure(GROUPS_TOPIC), lambda: GROUPS_TOPIC in self._image().topics
+        )
+        expected = [self._write(number) for number in range(3)]
+        delayed = Progress(3)
+        delayed.runs.put(Run(1, 2, due_ms=1 << 60))
+        self._store_queue([delayed, Progress(3), delayed])
+        self._back_up()
+        self._delete(TOPIC)
+        self._create(1)
+        expected[0] |= {offset + 3: value for offset, value in self._write(0).items()}
+        self._store_queue([Progress(2)])
+        self._kill_for(1_000)
+        task_id = self._begin(max(self.saved), 0, keep_later=True)
+        self._wait("the restore", lambda: self._image().tasks[task_id].state != RUNNING)
+        self._end_faults()
+        self._pass(5)
+        groups = [one.group_id for one in self._image().topics[TOPIC].partitions]
+        if [self._read_committed(group)[1] for group in groups] != expected:
+            raise Broken(f"WrongRecords: after {self._image().tasks[task_id]}")
+        found = None
+        while not isinstance(found, dict):
+            found = self._attempt(lambda node: node.progress.member.shares.positions.read(QUEUE, groups))
+        if [(found[group].jobs.delayed, found[group].jobs.due) for group in groups] != [(1, 1), (0, 0), (1, 0)]:
+            raise Broken(f"WrongPositions: {found}")
+
+    def _create(self, partitions):
+        wanted = [NewTopic(TOPIC, partitions, 3)]
+        self._repeat(lambda node: node.base.controller.create_topics(wanted, 5_000, False), lambda: TOPIC in self._image().topics)
+
+    def _store_queue(self, positions):
+        topic = self._image().topics[TOPIC]
+        packed = {one.group_id: progress.pack() for one, progress in zip(topic.partitions, positions, strict=True)}
+
+        async def store(node):
+            await node.progress.member.shares.administration.copy_positions(QUEUE, [topic], packed)
+            return True
+
+        self._wait("the positions", lambda: self._attempt(store))
+
     # Steps
 
     def _work(self):
         """The application writes and reads, or somebody resets its groups."""
+        self.shop.records |= self._write(0)
+        for group in self.random.sample([*GROUPS, QUEUE], 2):
+            offset = self.shop.positions[group] = self.random.randrange(len(self.shop.records) + 1)
+            self._wait("a position", lambda group=group, offset=offset: self._set_queue(offset) if group == QUEUE else self._commit(group, offset))
+
+    def _write(self, number):
+        """Append three records to a partition, and return their values by offset."""
+        records = {}
         for _ in range(3):
             self.writes += 1
             value = b"%3000d" % self.writes
@@ -68,10 +122,8 @@ class Replacements(TopicRestores):
             def append(partition, done, batch=batch):
                 partition.append(memoryview(bytearray(batch)), -1, lambda result: done(result.error, result.base_offset))
 
-            self.shop.records[self._on_leader(self._partition(TOPIC), append)] = value
-        for group in self.random.sample([*GROUPS, QUEUE], 2):
-            offset = self.shop.positions[group] = self.random.randrange(len(self.shop.records) + 1)
-            self._wait("a position", lambda group=group, offset=offset: self._set_queue(offset) if group == QUEUE else self._commit(group, offset))
+            records[self._on_leader(self._image().topics[TOPIC].partitions[number].group_id, append)] = value
+        return records
 
     def _back_up(self):
         made = None
@@ -158,11 +210,11 @@ class Replacements(TopicRestores):
     def _partition(self, topic):
         return self._image().topics[topic].partitions[0].group_id
 
-    def _begin(self, at_ms, rate):
+    def _begin(self, at_ms, rate, keep_later=False):
         """A request without an answer may have acted."""
         known = set(self._image().tasks)
         while not self._image().tasks.keys() - known:
-            answer = self._call(lambda node: node._operations.restores.start(TOPIC, None, at_ms, rate, replace=True))
+            answer = self._call(lambda node: node._operations.restores.start(TOPIC, None, at_ms, rate, replace=True, keep_later=keep_later))
             self._pass(0.1 if isinstance(answer, dict) else 6)
             if isinstance(answer, dict):
                 self._wait("the task", lambda answer=answer: int(answer["task"]) in self._image().tasks)

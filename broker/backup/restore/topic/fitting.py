@@ -5,17 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
+from broker.backup.restore.topic.effects import Effects
 from broker.backup.restore.topic.saved_positions import Place, SavedGroup
 from broker.partition.kept import Kept
+from broker.partition.positions import Effect, Stored, effect_of, unfinished_count
 from broker.partition.runs import RunTable
 from broker.partition.shares import Progress
-
-
-class Stored(NamedTuple):
-    """The offsets of a partition, and those of them that thinning has left."""
-
-    offsets: range
-    kept: Kept
 
 
 class GroupPlan(NamedTuple):
@@ -24,14 +21,17 @@ class GroupPlan(NamedTuple):
     group: SavedGroup
     members: int
     rows: list[Mapping[str, Any]]
+    effects: Effects
 
 
-def plan_group(saved: SavedGroup, members: int, now: Mapping[Place, int], stored: Mapping[Place, Stored], other_topics: Collection[str]) -> GroupPlan:
-    """`stored`: of the partitions that exist. `other_topics`: those whose ids differ from the backup's.
+def plan_group(saved: SavedGroup, members: int, present: SavedGroup, stored: Mapping[Place, Stored], other_topics: Collection[str]) -> GroupPlan:
+    """`present`: the group now. `stored`: of the partitions that exist. `other_topics`: those whose ids differ from the backup's.
 
     A position outside a partition would let auto.offset.reset decide, which may skip all of its records.
     """
-    plan = GroupPlan(SavedGroup(saved.name), members, [])
+    plan = GroupPlan(SavedGroup(saved.name), members, [], {})
+    now = {place: one.offset for place, one in present.offsets.items()}
+    now |= {place: max(one.start_offset, stored[place].offsets.start) for place, one in present.queues.items()}
     for place in sorted({*saved.offsets, *saved.queues}):
         topic, number = place
         queue = saved.queues.get(place)
@@ -55,9 +55,18 @@ def plan_group(saved: SavedGroup, members: int, now: Mapping[Place, int], stored
                 plan.group.offsets[place] = saved.offsets[place]._replace(offset=restored)
             else:
                 plan.group.queue_topics[topic] = saved.queue_topics[topic]
-                plan.group.queues[place] = _without_thinned(queue, kept) if thinned else queue
+                after = _without_thinned(queue, kept) if thinned else queue
+                plan.group.queues[place], plan.effects[saved.name, topic, number] = _replacing(present.queues.get(place), after, stored[place])
         plan.rows.append({"topic": topic, "partition": number, "now": now.get(place), "restored": restored, "note": "; ".join(notes)})
     return plan
+
+
+def _replacing(before: Progress | None, after: Progress, stored: Stored) -> tuple[Progress, Effect]:
+    """The totals of the present queue go on, and the jobs that it loses count as cancelled."""
+    if before is None:
+        return after, Effect(repeats=unfinished_count(after, stored))
+    effect = effect_of(before, after, stored)
+    return replace(after, totals=replace(before.totals, cancelled=before.totals.cancelled + effect.drops)), effect
 
 
 def _thinned_count(progress: Progress, start: int, kept: Kept) -> int:
@@ -75,4 +84,4 @@ def _without_thinned(queue: Progress, kept: Kept) -> Progress:
     for run in queue.runs:
         for first, stop in kept.ranges(run.first, run.stop):
             runs.put(run.part(first, stop))
-    return Progress(queue.end_offset, runs)
+    return replace(queue, runs=runs)

@@ -20,6 +20,7 @@ from broker.partition.observer import split_state
 from broker.partition.shares import Progress, ShareCommand, ShareLog, decode_share_command
 from broker.partition.state import decode_state
 from broker.remote.bucket import Readable
+from broker.settings.share_groups import INDEX_PREFIX, LETTERS, enables_letters
 from wal.entry import EntryKind
 
 Place = tuple[str, int]
@@ -36,6 +37,7 @@ class SavedGroup:
     """A consumer group has `offsets`, and a share group `queues`. These are filled by `read_queues`, for the topics in `queue_topics`.
 
     `queue_topics`: with the number of partitions that each had when the group began to read it.
+    The dead-letter indexes of a topic are the queues of a group with the name `LETTERS`, which has no coordinator.
     """
 
     name: str
@@ -60,7 +62,13 @@ def groups_of_topic(found: Found, topic: TopicImage, bucket: Readable) -> SavedG
         groups = (_saved_group(found, name, entry, [topic]) for name, entry in state.entries.items())
         saved.groups.extend(one for one in groups if one.offsets or one.queue_topics)
     saved.groups.sort(key=lambda one: one.name)
+    saved.groups.extend(letters_of(topic, topic.name))
     return saved
+
+
+def letters_of(topic: TopicImage, name: str) -> list[SavedGroup]:
+    """Return the group for the open and closed letters of a topic under this name, if it takes any. Its `queues` are not filled yet."""
+    return [SavedGroup(LETTERS, queue_topics={name: len(topic.partitions)})] if enables_letters(topic.configs) else []
 
 
 def one_group(found: Found, name: str, bucket: Readable) -> SavedGroups:
@@ -137,4 +145,4 @@ def share_groups(chain: Chain, bucket: Readable) -> dict[str, Progress]:
         log.restore(decode_state(own).shares if own else b"")
     for command in commands:
         log.apply(command)
-    return log.groups
+    return {LETTERS if group.startswith(INDEX_PREFIX) else group: progress for group, progress in log.groups.items()}

@@ -20,12 +20,7 @@ class CannotKeep(Exception):
 
 
 def seams_of(saved: SavedTopic, present: TopicImage, ends: Sequence[Ends]) -> tuple[Seam, ...]:
-    """Raises CannotKeep."""
-    count = len(saved.topic.partitions)
-    if len(ends) < count:
-        reason = f"{present.name} has {len(ends)} partitions now and had {count}, so the later records of a key are not where its earlier ones are"
-        hint = "stop its producers, leave out --keep-later, and then copy the later records by key, as docs/operations/undo-a-mistake.md shows"
-        raise CannotKeep(reason, hint)
+    """`ends` has an empty partition for each that the present topic lacks. Raises CannotKeep."""
     return tuple(_seam(saved, present, number, one) for number, one in enumerate(ends))
 
 

@@ -14,8 +14,8 @@ from typing import Protocol
 from broker.backup.archive import Damaged
 from broker.backup.restore.topic.choosing import backup_of
 from broker.backup.restore.topic.later.api import Replaced
-from broker.backup.restore.topic.later.positions import Joint, carried_over
-from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, read_queues
+from broker.backup.restore.topic.later.positions import carried_over, joints_of
+from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, letters_of, read_queues
 from broker.metadata.image import TopicImage
 from broker.metadata.records import Restoration
 from broker.remote.bucket import Readable
@@ -57,7 +57,7 @@ class ReturningPositions:
     async def run(self, topic: TopicImage) -> list[str]:
         """Returns why groups lack their positions. After KafkaError, BackupError or BucketError it can be called again."""
         if self._saved is None:
-            self._saved = await self._requests.call(partial(_read, self._restoration))
+            self._saved = await self._requests.call(partial(_read, self._restoration, topic.name))
             self._failures = list(self._saved.gaps)
         if self._left is None:
             self._left = await self._positions(topic, self._saved.groups)
@@ -79,18 +79,21 @@ class ReturningPositions:
         if later is None:
             return list(saved)
         ends = await self._replaced.ends(topic.topic_id)
-        joints = [Joint(seam, end.shift) for seam, end in zip(later.seams, ends, strict=True)]
+        joints = joints_of(later, [one.shift for one in ends])
         present = await self._replaced.positions(topic, later.topic_id, final=True)
         return [group for group in carried_over(saved, present.groups, joints) if group.name not in present.done]
 
 
-def _read(restoration: Restoration, bucket: Readable) -> SavedGroups:
-    """Gaps that the operator has accepted at the start are no failures."""
+def _read(restoration: Restoration, name: str, bucket: Readable) -> SavedGroups:
+    """Gaps that the operator has accepted at the start are no failures. Under another `name`, a topic gets only its closed letters back."""
     saved = SavedGroups([], [])
     try:
         found = backup_of(restoration, bucket)
-        saved = groups_of_topic(found, found.image.topics_by_id[restoration.source_id], bucket)
+        source = found.image.topics_by_id[restoration.source_id]
+        saved = groups_of_topic(found, source, bucket) if name == source.name else SavedGroups(letters_of(source, source.name), [])
         read_queues(found, saved.groups, bucket)
+        for group in saved.groups:
+            group.queues = {(name, number): progress for (_, number), progress in group.queues.items()}
     except Damaged as error:
         saved.gaps.append(f"positions are lost: {error}")
     return SavedGroups(saved.groups, [gap for gap in saved.gaps if gap not in restoration.remarks])

@@ -159,7 +159,7 @@ class NodeRestore:
         filler = Filler(partition, writer, wanted, partial(self._hold_ms, partition))
         await filler.copy(ChainReader(context.requests, chain, self._allowance), ancestors)
         later = self._restoration.later
-        if later is None:
+        if later is None or partition.index >= later.present_partitions:
             await filler.promote(committed)
             return
         await self._settle(later)

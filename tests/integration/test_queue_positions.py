@@ -1,0 +1,206 @@
+"""Resets, restores and mirrors on real nodes take the whole position of a queue, and count the jobs that they repeat or drop."""
+
+import json
+from contextlib import closing
+
+import pytest
+from confluent_kafka import AcknowledgeType, ShareConsumer
+
+from chronik._jobs.client.requests import ask
+from chronik._jobs.queries import JobQuery, LetterState
+from chronik._kafka.client.administration import share_groups
+from chronik._kafka.client.connection.client import Client, parse_servers
+from tests.integration.commands import ctl, kraft_ctl
+from tests.integration.test_topic_restore import create, producer_of, read, restore, save, with_bucket, write
+from tests.processes import wait_until
+
+pytestmark = pytest.mark.slow
+LATER = [("chronik.deliver.at", b"2100-01-01T00:00:00Z")]
+KEEP = "--replace --keep-later"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with with_bucket(tmp_path_factory.mktemp("positions"), 1) as made:
+        yield made
+        assert not made.surprises()
+
+
+def data(cluster, line):
+    done = kraft_ctl(cluster, *line.split(), "--format", "json", "--timeout", "60")
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+class Queue:
+    """A topic and a group of the same name. A job whose value begins with "bad" becomes a dead letter."""
+
+    def __init__(self, cluster, name):
+        self.cluster = cluster
+        self.name = name
+
+    def create(self):
+        """It begins with two delayed jobs."""
+        create(self.cluster, self.name, {})
+        create(self.cluster, f"dlq.{self.name}", {"errors.deadletterqueue.group.enable": "true"})
+        ctl(self.cluster, f"config set group {self.name} share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.{self.name}")
+        write(producer_of(self.cluster), self.name, [b"reminder"] * 2, headers=LATER)
+        return self
+
+    def send(self, *values):
+        for value in values:
+            write(producer_of(self.cluster), self.name, [value.encode()], key=value.encode())
+
+    def work(self, *values):
+        """Send the values, and return all jobs that run until none is due."""
+        self.send(*values)
+        seen = []
+        settings = {"bootstrap.servers": self.cluster.bootstrap, "group.id": self.name, "share.acknowledgement.mode": "explicit", "log_level": 0}
+
+        def is_idle():
+            for job in consumer.poll(0.1):
+                seen.append(job.value().decode())
+                consumer.acknowledge(job, AcknowledgeType.REJECT if seen[-1].startswith("bad") else AcknowledgeType.ACCEPT)
+            assert not any(consumer.commit_sync(60).values())
+            return set(values) <= set(seen) and seen and self.states().keys() <= {"delayed"}
+
+        with closing(ShareConsumer(settings)) as consumer:
+            consumer.subscribe([self.name])
+            wait_until("all due jobs", is_idle)
+        wait_until("an empty group", lambda: "Empty" in ctl(self.cluster, f"group describe {self.name}"))
+        return sorted(seen)
+
+    def states(self):
+        """The numbers of unfinished jobs."""
+        states = json.loads(ctl(self.cluster, f"jobs {self.name} --format json"))["states"]
+        return {state: count for state, count in states.items() if count and state != "dead"}
+
+    def letters(self, topic=""):
+        where = f"--topic {topic}" if topic else ""
+        return sorted(job["value"] for job in json.loads(ctl(self.cluster, f"jobs {self.name} --dead {where} --format json"))["jobs"])
+
+    def discard(self, key):
+        assert "1" in ctl(self.cluster, f"jobs {self.name} discard --key {key} --yes")
+
+    def wait_for_cancelled(self, count):
+        def cancelled():
+            jobs = json.loads(ctl(self.cluster, f"group describe {self.name} --format json"))["partitions"][0]["jobs"]
+            return jobs and jobs["cancelled"] == count
+
+        wait_until(f"{count} cancelled jobs", cancelled)
+
+
+def counts(answer, *more):
+    return tuple(answer[name] for name in ("repeated_jobs", "dropped_jobs", *more))
+
+
+def test_a_replay_keeps_the_delayed_jobs_also_when_it_is_run_twice(cluster):
+    queue = Queue(cluster, "replayed").create()
+    queue.work("a", "b", "c")
+    assert "this repeats 2 finished jobs\nthis keeps 2 unfinished jobs" in ctl(cluster, "group reset replayed --to-offset 3 --dry-run")
+    assert [counts(data(cluster, "group reset replayed --to-offset 3"), "kept_jobs") for _ in range(2)] == [(2, 0, 2), (0, 0, 2)]
+    assert queue.work() == ["b", "c"]
+    assert counts(data(cluster, "group reset replayed --to-time 2099-01-01T00:00Z"), "kept_jobs") == (0, 0, 2)
+    assert queue.states() == {"delayed": 2}
+
+
+def test_a_skip_warns_of_the_jobs_that_it_cancels(cluster):
+    queue = Queue(cluster, "skipped").create()
+    queue.work("a")
+    queue.send("b", "c", "d")
+    assert counts(data(cluster, "group reset skipped --to-offset 5 --keep-unfinished"), "kept_jobs") == (0, 0, 4)
+    assert "this drops 5 unfinished jobs" in ctl(cluster, "group reset skipped --to-latest --dry-run")
+    done = kraft_ctl(cluster, *["group", "reset", "skipped", "--to-offset", "5"])
+    assert (done.returncode, done.stderr) == (0, "warning: this drops 4 unfinished jobs of group skipped in skipped (2 delayed, 2 waiting)\n")
+    assert queue.work() == ["d"]
+    queue.wait_for_cancelled(4)
+    ctl(cluster, "group reset readers --topic skipped --to-earliest")
+    assert "no share group" in ctl(cluster, "group reset readers --to-latest --keep-unfinished", code=2)
+
+
+def test_the_restore_of_a_group_or_topic_counts_the_jobs_that_it_repeats_and_drops(cluster):
+    queue = Queue(cluster, "restored").create()
+    queue.work("a")
+    queue.send("b")
+    at_ms = save(cluster)
+    queue.work("c")
+    queue.send("d", "e", "f")
+    assert counts(data(cluster, f"backup restore restored --at {at_ms} --replace --dry-run")) == (1, 3)
+    assert counts(data(cluster, f"backup restore restored --at {at_ms} {KEEP} --dry-run")) == (0, 0)
+    ctl(cluster, "group reset restored --to-offset 2 --keep-unfinished")
+    assert "warning: this drops up to 1 unfinished job of group restored" in restore(cluster, f"--group restored --at {at_ms} --yes")
+    queue.wait_for_cancelled(1)
+    assert queue.work() == ["b", "c", "d", "e", "f"]
+    assert counts(data(cluster, f"backup restore --group restored --at {at_ms} --dry-run")) == (5, 0)
+    ctl(cluster, "topic delete restored --yes")
+    assert "warning: this repeats up to 3 jobs of group restored" in restore(cluster, f"restored --at {at_ms}")
+
+
+def test_closed_letters_stay_closed_through_each_restore(cluster):
+    queue = Queue(cluster, "letters").create()
+    queue.work("bad1", "bad2", "bad3")
+    queue.discard("bad1")
+    at_ms = save(cluster)
+    queue.work("bad4", "bad5")
+    queue.discard("bad2")
+    queue.discard("bad4")
+    restore(cluster, f"dlq.letters --at {at_ms} {KEEP} --yes")
+    assert queue.letters() == ["bad3", "bad5"]
+    with Client(parse_servers(cluster.bootstrap), 60) as client:
+        assert ask(client, "letters", JobQuery("dlq.letters", 0, 3, 4, letters=True)).letter_state == LetterState.DISCARDED
+    restore(cluster, f"dlq.letters --at {at_ms} --as dlq.copy")
+    assert queue.letters("dlq.copy") == ["bad2", "bad3"]
+    preview = data(cluster, f"backup restore dlq.letters --at {at_ms} --replace --dry-run")
+    assert counts(preview, "reopened_letters", "dropped_letters") == (0, 0, 1, 1)
+    restore(cluster, f"dlq.letters --at {at_ms} --replace --yes")
+    assert queue.letters() == ["bad2", "bad3"]
+
+
+def test_delayed_jobs_come_back_into_a_topic_with_fewer_partitions_and_no_later_job_runs_again(cluster):
+    queue = Queue(cluster, "shrunk").create()
+    ctl(cluster, "topic alter shrunk --partitions 2")
+    write(producer_of(cluster), "shrunk", [b"other"], 1)
+    write(producer_of(cluster), "shrunk", [b"reminder"], 1, headers=LATER)
+    assert queue.work("a") == ["a", "other"]
+    at_ms = save(cluster)
+    ctl(cluster, "topic delete shrunk --yes")
+    create(cluster, "shrunk", {})
+    queue.work("b")
+    queue.send("c")
+    ctl(cluster, "group reset newcomer --topic shrunk --to-latest")
+    assert "it gets its 2 partitions back" in restore(cluster, f"shrunk --at {at_ms} {KEEP} --yes")
+    assert [[record[3] for record in read(cluster, "shrunk", number)] for number in (0, 1)] == [
+        [b"reminder", b"reminder", b"a", b"b", b"c"],
+        [b"other", b"reminder"],
+    ]
+    assert [one["offset"] for one in data(cluster, "group describe newcomer")["partitions"]] == [5, 2]
+    assert (queue.work("d"), queue.states()) == (["c", "d"], {"delayed": 3})
+
+
+@pytest.mark.parametrize("how", ["--quiet-for 1ms", "--force"])
+def test_a_promoted_mirror_has_the_jobs_and_letters_of_its_source(cluster, tmp_path, how):
+    name = "forced" if how == "--force" else "moved"
+    old = Queue(cluster, name).create()
+    old.work("a", "bad1", "bad2")
+    with with_bucket(tmp_path, 1) as target:
+        ctl(target, f"mirror create old --from {cluster.bootstrap} --topics {name},dlq.{name}")
+        old.work("b")
+        old.discard("bad1")
+        old.send("cancelled", "c")
+        ctl(cluster, f"jobs {name} cancel --key cancelled --yes")
+        new = Queue(target, name)
+        if how == "--force":
+            wait_until("the last change", lambda: lags_of(target, name) == [3])
+            assert new.letters() == []
+        assert data(target, f"mirror promote old {how} --dry-run")["repeated_jobs"] == (3 if how == "--force" else 0)
+        ctl(target, f"mirror promote old {how} --yes --timeout 60")
+        assert (new.work("d"), new.states(), new.letters()) == (["c", "d"], {"delayed": 2}, ["bad2"])
+        if how != "--force":
+            warnings = ctl(target, f"mirror revert old --yes {how} --timeout 60")
+            assert "up to 7 jobs of group moved will run again" in warnings and "up to 2 closed dead letters of dlq.moved" in warnings
+        assert not target.surprises()
+
+
+def lags_of(cluster, group):
+    with Client(parse_servers(cluster.bootstrap), 60) as client:
+        return [one.lag for one in share_groups.positions(client, group).values()]
