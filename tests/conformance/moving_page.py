@@ -57,6 +57,7 @@ def run_page(source, target, directory, rewrite=False):
         assert share_groups.positions(new, "packers")["orders", 0].offset == 5
         assert "earliest" in str(topics.settings(new, "group", "packers"))
         share_groups.reset(new, "packers", {("orders", 0): 13})  # one committed record after the promotion at offset 8
+        wait_until("the leader to pass three markers", lambda: share_groups.positions(new, "packers")["orders", 0].lag == 8)
 
     def run_there(_):
         assert share_groups.positions(old, "packers")["orders", 0].offset == 9
