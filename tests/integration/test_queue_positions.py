@@ -174,6 +174,7 @@ def test_delayed_jobs_come_back_into_a_topic_with_fewer_partitions_and_no_later_
         [b"other", b"reminder"],
     ]
     assert [one["offset"] for one in data(cluster, "group describe newcomer")["partitions"]] == [5, 2]
+    ctl(cluster, "topic delete shrunk-replaced --yes")  # its jobs would count as waiting
     assert (queue.work("d"), queue.states()) == (["c", "d"], {"delayed": 3})
 
 

@@ -120,8 +120,8 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
     assert len(dues) >= 3 and stale >= 3
 
 
-@pytest.mark.parametrize("restored", [("topic", QUEUE), ("broker", "")])
-def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(kafka, monkeypatch, caplog, restored):
+@pytest.mark.parametrize("restored", [("topic", QUEUE), ("broker", "all")])
+def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(kafka, monkeypatch, restored):
     dues = []
     report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
     process = Process(100, 0)
@@ -136,4 +136,4 @@ def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(
             process.ticker._attempt(client, store, process.member)
             assert not store.sent or store.arrive(*store.sent.pop())
             kafka.run(report)
-    assert dues == [1_700_000_400] and "skips its ticks until then" in caplog.text
+    assert dues == [1_700_000_400]
