@@ -231,7 +231,8 @@ class Jobs(BaseModel):
 
     `dead`, `lost` and `unreadable_times` count since the group began or was reset. `behind_key` ones wait until their key has room;
     `hot_key_records` of them have the same key as the one at `hot_key_offset`, which is -1 if none waits.
-    `retrying` ones are also delayed or due. `done`, `failed` (attempts), `cancelled` and `replaced` (by a newer value) count as `dead` does.
+    `retrying` ones are also delayed or due. `done`, `failed` (attempts) and `replaced` (by a newer value) count as `dead` does.
+    `cancelled` goes on through a reset, and includes the jobs that one has dropped.
     """
 
     due: int

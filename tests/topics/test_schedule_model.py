@@ -120,8 +120,7 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
     assert len(dues) >= 3 and stale >= 3
 
 
-@pytest.mark.parametrize("restored", [("topic", QUEUE), ("broker", "all")])
-def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(kafka, monkeypatch, restored):
+def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(kafka, monkeypatch):
     dues = []
     report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
     process = Process(100, 0)
@@ -132,7 +131,7 @@ def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(
         for pause_s in (0, 350, 0, 50):
             model.now_s += pause_s
             if pause_s == 350:
-                topics.change_settings(client, *restored, {RETENTION_PAUSE: f"0-{1000 * model.now_s}"})
+                topics.change_settings(client, "topic", QUEUE, {RETENTION_PAUSE: f"0-{1000 * model.now_s}"})
             process.ticker._attempt(client, store, process.member)
             assert not store.sent or store.arrive(*store.sent.pop())
             kafka.run(report)

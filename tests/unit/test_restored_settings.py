@@ -177,6 +177,13 @@ def test_records_keep_the_life_that_they_had_left():
     assert [deleted_after(days) for days in range(9)] == [0, 1, 1, 1, 1, 1, 1, 2, 3]
 
 
+@pytest.mark.parametrize("age_ms", [1_000, DAY_MS])
+def test_a_schedule_learns_when_its_cluster_was_restored(age_ms):
+    image, _ = restore(node(), node(), cluster({"schedule.report": {"retention.ms": "-1"}, "t": {}}), age_ms=age_ms)
+    assert parse_pause(image.topics["schedule.report"].configs[RETENTION_PAUSE]).until_ms == SAVED_MS + age_ms
+    assert RETENTION_PAUSE not in image.topics["t"].configs
+
+
 SEGMENT = SegmentSummary(*[0] * len(SegmentSummary._fields))
 
 

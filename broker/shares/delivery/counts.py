@@ -35,6 +35,7 @@ class JobCounts(msgspec.Struct, frozen=True):
     failed: int = 0
     """This counts attempts, not jobs."""
     cancelled: int = 0
+    """Unlike the other totals, this goes on through a reset. It includes the jobs that a reset has dropped."""
     replaced: int = 0
 
     @property

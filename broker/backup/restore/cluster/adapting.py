@@ -22,6 +22,7 @@ from broker.settings.inherited import INHERITED, can_be_inherited, is_configured
 from broker.settings.kept import stored_value
 from broker.settings.live import ALL_BROKERS
 from broker.settings.pause import RETENTION_PAUSE, Pause, parse_pause
+from chronik._jobs.settings import SCHEDULE_PREFIX
 
 MIN_INSYNC = "min.insync.replicas"
 REPLICAS = "default.replication.factor"
@@ -53,6 +54,7 @@ def adapt(image: MetadataImage, manifest: Manifest, config: NodeConfig, nodes: i
     draft.inherit(manifest.node_settings)
     draft.fit_to_nodes()
     draft.pause_retention(Pause(min(manifest.time_ms, now_ms), now_ms))
+    draft.mark_schedules(now_ms)
     if not takes_over:
         draft.detach_mirrors()
     return Adapted(draft.image(), draft.lines)
@@ -161,6 +163,12 @@ class _Draft:
                 configs[RETENTION_PAUSE] = parse_pause(configs[RETENTION_PAUSE]).followed_by(pause).text()
         remedy = f"chronik config unset broker all {RETENTION_PAUSE}"
         self.lines.append(f"The time since the backup does not count towards retention. To delete what has expired since: {remedy}")
+
+    def mark_schedules(self, now_ms: int) -> None:
+        """A schedule skips the ticks before its topic's own pause ends, because the old cluster may have run them. Nothing in it expires by age."""
+        for name, configs in self._topic_configs.items():
+            if name.startswith(SCHEDULE_PREFIX) and configs.get("retention.ms") == "-1":
+                configs[RETENTION_PAUSE] = Pause(0, now_ms).text()
 
     def detach_mirrors(self) -> None:
         """The old cluster may still run, and a promotion or a revert here would act on its real source."""
