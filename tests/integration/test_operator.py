@@ -21,7 +21,7 @@ from chronik._kafka.client.administration.offsets import list_offsets
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conditions import WAIT_S
 from tests.integration.buckets import GROUPS, OFTEN
-from tests.integration.commands import ctl
+from tests.integration.commands import administer, ctl
 from tests.integration.operator_load import PARTITIONS, TOPIC, Load, Sent, Unit, now_ms
 from tests.integration.support import make_topic
 from tests.integration.test_full_disks import REMEDIES, is_full, on_small_disks, problems, send_until_full, take_last_byte
@@ -200,7 +200,9 @@ class Operator:
             self.positions, self.handled = list(self.backup.positions), set(self.backup.handled)
         for row in rows if "--keep-later" in flags else ():
             self.expect(row)
-        return json.loads(self.ctl(f"{line} --yes --no-wait {'--throttle 1' if held else ''}"))["task"]
+        begun = administer(self.cluster, *f"{line} --yes --no-wait {'--throttle 1' if held else ''}".split())
+        assert begun.returncode == 0, begun.stderr  # that also has the warnings about jobs
+        return json.loads(begun.stdout)["task"]
 
     def expect(self, row: dict) -> None:
         number, goes_back = row["partition"], row["note"] == "reads again from there"
