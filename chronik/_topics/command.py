@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import atexit
+import gc
 import logging
 import os
 import signal
@@ -58,6 +60,7 @@ def _run(arguments: argparse.Namespace) -> None:
     sys.path.insert(0, os.getcwd())
     try:
         handlers = _load(arguments.targets) if arguments.targets else []
+        _freeze_heap()
         outbox_url = None if arguments.outbox is None else url_of(arguments.outbox)
         if arguments.metrics is not None and outbox_url is None:
             raise TopicError("--metrics serves those of the outbox; add --outbox, or use --port for those of the handlers")
@@ -95,6 +98,13 @@ def _load(targets: list[str]) -> list[Handler]:
             raise TopicError(f"module {name} has no {function}")
         functions += [getattr(module, function)] if function else [one.function for one in declared]
     return handlers_of(functions)
+
+
+def _freeze_heap() -> None:
+    """Let the garbage collector skip what the imports have created. Calls that wait would make it scan all that again and again."""
+    gc.collect()
+    gc.freeze()
+    atexit.register(gc.unfreeze)  # the exit must still flush the files that modules have open
 
 
 def _import(name: str, path: str) -> Any:
