@@ -14,20 +14,23 @@ class LightTask:
     """A light task steps a coroutine from the callbacks of the work and the futures that it awaits.
 
     The coroutine has no `asyncio.current_task`, so it must not await code of the application. It moves to a real task when it is cancelled,
-    or when it awaits `asyncio.sleep(0)`. The methods beside `step` are those of `asyncio.Task`.
+    or when it awaits `asyncio.sleep(0)`. `tasks[key]` is the light task until then, and the real one afterwards. So ask only that entry.
     """
 
-    __slots__ = ("_context", "_coroutine", "_is_done", "_task")
+    __slots__ = ("_context", "_coroutine", "_has_moved", "_is_done", "_key", "_tasks")
 
-    def __init__(self, coroutine: Coroutine[Any, Any, None], context: Context) -> None:
+    def __init__(self, coroutine: Coroutine[Any, Any, None], context: Context, tasks: dict[Any, Any], key: object) -> None:
         self._coroutine = coroutine
         self._context = context
+        self._tasks = tasks
+        self._key = key
         self._is_done = False
-        self._task: asyncio.Task[None] | None = None
+        self._has_moved = False
+        tasks[key] = self
 
     def step(self, _awaited: object = None) -> None:
         """Run the coroutine until it waits. Call this once to start it, outside any task. Raises what the coroutine raises."""
-        if self._task is not None:
+        if self._has_moved:
             return
         self._is_done = True
         try:
@@ -38,25 +41,23 @@ class LightTask:
         if isinstance(awaited, Work):
             awaited.wake = self.step
         elif awaited is None:
-            self._real_task()
+            self._move()
         else:
             awaited.add_done_callback(self.step)
 
     def cancel(self) -> None:
-        if not self._is_done:
-            self._real_task().cancel()
+        if not self._is_done and not self._has_moved:
+            self._move().cancel()
 
     def cancelling(self) -> int:
-        return 0 if self._task is None else self._task.cancelling()
+        return 0
 
     def done(self) -> bool:
-        return self._is_done if self._task is None else self._task.done()
+        return self._is_done
 
-    def get_coro(self) -> Coroutine[Any, Any, None]:
-        return self._coroutine
-
-    def _real_task(self) -> asyncio.Task[None]:
-        """It is not made by the loop's factory, whose tasks may start before they can be cancelled."""
-        if self._task is None:
-            self._task = asyncio.Task(self._coroutine, context=self._context)
-        return self._task
+    def _move(self) -> asyncio.Task[None]:
+        """The task is not made by the loop's factory, whose tasks may start before they can be cancelled."""
+        self._has_moved = True
+        task = asyncio.Task(self._coroutine, context=self._context)
+        self._tasks[self._key] = task
+        return task

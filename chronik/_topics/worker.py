@@ -316,9 +316,7 @@ class Worker:
             if not task.done():  # a loop can start tasks eagerly
                 self._calls.tasks[call] = task
         else:
-            light_task = LightTask(work, self._context.copy())
-            self._calls.tasks[call] = light_task
-            light_task.step()
+            LightTask(work, self._context.copy(), self._calls.tasks, call).step()
 
     def _tick(self, consumer: ShareConsumer, set_s: float) -> None:
         """Runs while there are calls. It fits the prefetch, and enforces the timeout without a timer for each call. `set_s`: of its own timer."""

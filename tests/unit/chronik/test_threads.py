@@ -24,10 +24,11 @@ async def pool():
 
 
 async def start_light(coroutine):
-    task = LightTask(coroutine, copy_context())
-    asyncio.get_running_loop().call_soon(task.step)
+    """Returns a function that gives its present task."""
+    tasks = {}
+    asyncio.get_running_loop().call_soon(LightTask(coroutine, copy_context(), tasks, "call").step)
     await asyncio.sleep(0)
-    return task
+    return lambda: tasks["call"]
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -138,10 +139,11 @@ async def test_a_light_task_keeps_its_context_through_threads_futures_and_a_real
         await asyncio.sleep(0)
         work = pool.submit(tenant.get)
         await work
-        seen.append((work.outcome(), tenant.get(), asyncio.current_task() is None))
+        seen.append((work.outcome(), tenant.get(), asyncio.current_task() is task()))
 
-    await until((await start_light(steps())).done)
-    assert seen == [("ada", "ada", True), ("ada", "ada", False)]
+    task = await start_light(steps())
+    await until(lambda: task().done())
+    assert seen == [("ada", "ada", True)] * 2
     assert tenant.get() is None
 
 
@@ -161,10 +163,10 @@ async def test_a_cancelled_light_task_is_not_resumed_by_what_it_has_awaited(pool
             events.append("cleaned")
 
     task = await start_light(steps())
-    task.cancel()
+    task().cancel()
     gate.set() if awaits_thread else awaited.set_result(None)
     await until(lambda: events and (not awaits_thread or awaited.wake is None))
-    assert (events, task.cancelling(), task.done()) == (["cancelled"], 1, False)
+    assert (events, task().cancelling(), task().done()) == (["cancelled"], 1, False)
     cleaned.set()
-    await until(task.done)
+    await until(task().done)
     assert events == ["cancelled", "cleaned"]
