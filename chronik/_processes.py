@@ -232,6 +232,10 @@ if sys.platform == "win32":
             kernel.AssignProcessToJobObject(_job(), handle)
         kernel.CloseHandle(handle)
 
+    def end_children_with_this_process() -> None:
+        """Kill the processes that this one starts from now on, and theirs, when it ends."""
+        _kill_with_this_process(os.getpid())
+
     def start_again(follows_parent: bool) -> NoReturn:
         """Windows cannot replace a process. The first one stays, passes on signals, and starts each of the next ones."""
         if os.environ.get(_AGAIN_VARIABLE):
@@ -341,6 +345,9 @@ else:
 
     def _kill_with_this_process(pid: int) -> None:
         """The child does it, with `signal_when_parent_ends`."""
+
+    def end_children_with_this_process() -> None:
+        """Only Windows can do that. Elsewhere another process has to."""
 
     def start_again(follows_parent: bool) -> NoReturn:
         """Replace this process by a new one with the same id and command line. `follows_parent`: it stops with its parent."""

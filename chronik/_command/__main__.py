@@ -68,6 +68,11 @@ def _run_config(flags: list[str], following: list[str]) -> None:
 
 
 def _run_application(arguments: list[str]) -> None:
+    """A parent stays small, because it does not get as far as the import of the workers."""
+    from chronik._topics.arguments import parse
+    from chronik._topics.processes.parent import maybe_supervise
+
+    maybe_supervise(parse(arguments), arguments)
     from chronik._topics.command import main as run
 
     sys.argv[1:] = arguments

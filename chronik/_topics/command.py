@@ -8,42 +8,42 @@ import atexit
 import gc
 import logging
 import os
-import signal
 import sys
-import threading
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from importlib import import_module
 from typing import Any, NoReturn
 
 from chronik import _extras
-from chronik._echoes import Echoes
-from chronik._topics.arguments import parse, without_reload
+from chronik._clock import monotonic
+from chronik._topics.arguments import parse
 from chronik._topics.errors import TopicError
 from chronik._topics.failures import enable_log
 from chronik._topics.handlers import Handler, declared, handlers_of
 from chronik._topics.hooks import inside_lifespans
 from chronik._topics.outbox.commands import url_of
 from chronik._topics.outbox.relay import Relay
-from chronik._topics.probe import answer_probe, serve
-from chronik._topics.reloading import STOP_SIGNALS, run_with_reload
+from chronik._topics.port import serve
+from chronik._topics.probe import answer_probe
+from chronik._topics.processes.guard import Guard
+from chronik._topics.processes.link import link_to_parent
+from chronik._topics.processes.parent import maybe_supervise
+from chronik._topics.processes.rules import EXIT_S, FAILED, LOG_FORMAT, USAGE, stop_signals
+from chronik._topics.processes.stopping import Stop
+from chronik._topics.processes.supervised import Supervised
 from chronik._topics.running import WATCH_S, Running, working
 from chronik._topics.schedules.workers import worker_for
 from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
-FAILED, USAGE = 1, 2
-EXIT_S = 5.0
-"""After the drain, the process has so long to give its jobs back and to clean up. Then it ends, whatever still runs."""
 
 
 def main() -> NoReturn:
     """Run the command of this process, and exit."""
     arguments = parse(sys.argv[1:])
-    if arguments.command == "run" and arguments.reload:
-        sys.exit(run_with_reload([sys.executable, "-m", "chronik._topics.command", *without_reload(arguments)]))
+    maybe_supervise(arguments, sys.argv[1:])
     try:
         if arguments.action is not None:
             sys.exit(arguments.action(arguments))
@@ -57,6 +57,7 @@ def main() -> NoReturn:
 
 
 def _run(arguments: argparse.Namespace) -> None:
+    service = _Service(arguments)
     sys.path.insert(0, os.getcwd())
     try:
         handlers = _load(arguments.targets) if arguments.targets else []
@@ -66,11 +67,11 @@ def _run(arguments: argparse.Namespace) -> None:
             raise TopicError("--metrics serves those of the outbox; add --outbox, or use --port for those of the handlers")
     except TopicError as error:
         _exit(USAGE, error)
-    logging.basicConfig(level=arguments.log_level, format="%(asctime)s %(levelname)s %(name)s: %(message)s")  # unless the application has
+    logging.basicConfig(level=arguments.log_level, format=LOG_FORMAT)  # unless the application has
     log.setLevel(arguments.log_level)
     enable_log()
     _warn_of_shared_queues(handlers)
-    asyncio.run(_serve(handlers, None if outbox_url is None else Relay(outbox_url), _Signals(arguments.drain), arguments))
+    service.run(handlers, None if outbox_url is None else Relay(outbox_url))
 
 
 def _warn_of_shared_queues(handlers: list[Handler]) -> None:
@@ -119,109 +120,95 @@ def _import(name: str, path: str) -> Any:
         raise
 
 
-class _Signals:
-    """Notes the signals that stop the process. One that is repeated ends it at once; the jobs then go to other processes."""
+class _Service:
+    """Runs the workers and the relay of this process until it stops. Make it before the application is imported."""
 
-    def __init__(self, drain_s: float | None) -> None:
-        self.drain_s = drain_s
-        self.received: set[int] = set()
-        self._cancel_start: Callable[[], object] | None = None
-        self._echoes = Echoes()
-        self._before = {number: signal.signal(number, self._receive) for number in STOP_SIGNALS}
-        if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._restore)
+    def __init__(self, arguments: argparse.Namespace) -> None:
+        link = link_to_parent()
+        self._arguments = arguments
+        self._stop = Stop(arguments.drain)
+        self._guard = Guard(self._stop, link) if arguments.targets else None
+        """A relay alone runs no code of an application, and needs none."""
+        self._supervised = None if link is None or self._guard is None else Supervised(link, self._stop, self._guard, arguments)
+        self._workers: list[Worker] = []
+        self._drain: asyncio.Task[None] | None = None
 
-    @contextmanager
-    def ending_start(self) -> Iterator[None]:
-        """Inside it, a signal cancels the present task. No value has begun, so there is nothing to wait for."""
-        task = asyncio.current_task()
-        assert task is not None
-        self._cancel_start = partial(task.get_loop().call_soon_threadsafe, task.cancel)
+    def run(self, handlers: list[Handler], relay: Relay | None) -> None:
+        self._stop.listen(stop_signals(with_hangup=self._supervised is not None))
+        asyncio.run(self._serve(handlers, relay))
+
+    async def _serve(self, handlers: list[Handler], relay: Relay | None) -> None:
+        self._workers = list(map(worker_for, handlers))
+        if self._supervised is None:
+            self._open_ports(relay)
+        else:
+            self._supervised.attach(self._workers, relay)
         try:
-            if self.received:
-                raise asyncio.CancelledError
-            yield
+            async with _relaying(relay) as watched, AsyncExitStack() as stack:
+                with self._stop.ending_start():
+                    await self._start(stack)
+                try:
+                    await self._wait_for_end(watched)
+                finally:
+                    self._drain = asyncio.create_task(self._limit_drain())
+        except asyncio.CancelledError:
+            if not self._stop.is_requested:
+                raise
         finally:
-            self._cancel_start = None
+            if any(worker.timeouts.count for worker in self._workers):
+                self._stop.exit_in(EXIT_S)
+        if self._supervised is not None and self._has_unfinished_calls():
+            self._stop.exit(0 if self._stop.is_requested else FAILED)
 
-    def _restore(self) -> None:
-        """The children of a handler must obey signals: multiprocessing ends them with SIGTERM."""
-        for number, handler in self._before.items():
-            signal.signal(number, handler)
+    def _open_ports(self, relay: Relay | None) -> None:
+        arguments = self._arguments
+        if arguments.port is not None:
+            serve(partial(answer_probe, self._workers, relay), "--port", *arguments.port)
+            log.info("Probes and metrics are on %s, port %d", *arguments.port)
+        if arguments.metrics is not None:
+            serve(lambda _path: answer_probe([], relay, "/metrics"), "--metrics", *arguments.metrics)
 
-    def _receive(self, number: int, _frame: object) -> None:
-        if not self._echoes.is_new_request():
-            return
-        if number in self.received:
-            os._exit(FAILED)
-        self.received.add(number)
-        if self._cancel_start is not None:
-            self._cancel_start()
-            _end_process_in(EXIT_S, 0)
-        elif self.drain_s is not None:
-            _end_process_in(self.drain_s + EXIT_S, 0)
+    async def _start(self, stack: AsyncExitStack) -> None:
+        await stack.enter_async_context(inside_lifespans())
+        if self._supervised is not None:
+            self._supervised.check_memory()
+            stack.callback(self._limit_lifespans)
+        if self._guard is not None:
+            stack.enter_context(self._guard.watching(self._workers))
+        await stack.enter_async_context(working(self._workers, self._arguments.concurrency))
+        if self._supervised is not None:
+            self._supervised.notice_start()
 
+    async def _wait_for_end(self, watched: list[asyncio.Future[Any]]) -> None:
+        watch = asyncio.create_task(Running(self._workers).wait())
+        watched = [*watched, watch]
+        while not self._stop.is_requested and not any(one.done() for one in watched):
+            await asyncio.wait(watched, timeout=WATCH_S, return_when=asyncio.FIRST_COMPLETED)
+            if self._supervised is not None and not self._stop.is_requested:
+                self._supervised.maybe_retire()
+        if watch.done():
+            watch.result()
+        watch.cancel()
 
-def _end_process_in(seconds: float, code: int) -> None:
-    """Python would wait for threads that hang."""
-
-    def end() -> None:
-        try:
-            log.warning("Exiting, although some work has not ended")
-            sys.stdout.flush()
-        finally:
-            os._exit(code)
-
-    timer = threading.Timer(seconds, end)
-    timer.daemon = True
-    timer.start()
-
-
-async def _serve(handlers: list[Handler], relay: Relay | None, signals: _Signals, arguments: argparse.Namespace) -> None:
-    workers = list(map(worker_for, handlers))
-    if arguments.port is not None:
-        serve(partial(answer_probe, workers, relay), "--port", *arguments.port)
-        log.info("Probes and metrics are on %s, port %d", *arguments.port)
-    if arguments.metrics is not None:
-        serve(lambda _path: answer_probe([], relay, "/metrics"), "--metrics", *arguments.metrics)
-    try:
-        async with _relaying(relay) as watched, AsyncExitStack() as stack:
-            with signals.ending_start():
-                await stack.enter_async_context(inside_lifespans())
-                await stack.enter_async_context(working(workers, arguments.concurrency))
-            try:
-                await _wait_for_end(workers, watched, signals)
-            finally:
-                _limit_drain(workers, signals)
-    except asyncio.CancelledError:
-        if not signals.received:
-            raise
-    finally:
-        if any(worker.timeouts.count for worker in workers):
-            _end_process_in(EXIT_S, 0 if signals.received else FAILED)
-
-
-async def _wait_for_end(workers: list[Worker], watched: list[asyncio.Future[Any]], signals: _Signals) -> None:
-    watch = asyncio.create_task(Running(workers).wait())
-    watched = [*watched, watch]
-    while not signals.received and not any(one.done() for one in watched):
-        await asyncio.wait(watched, timeout=WATCH_S, return_when=asyncio.FIRST_COMPLETED)
-    if watch.done():
-        watch.result()
-    watch.cancel()
-
-
-def _limit_drain(workers: list[Worker], signals: _Signals) -> None:
-    def give_back() -> None:
-        log.warning("The drain has ended. Values that are given back: %d", sum(worker.busy for worker in workers))
-        for worker in workers:
+    async def _limit_drain(self) -> None:
+        """A process that retires has no limit at first, but a signal may set one later."""
+        if not self._stop.is_requested:
+            self._stop.limit_drain(self._stop.drain_s)
+        while monotonic() < self._stop.drain_ends_s:  # noqa: ASYNC110 - signal handlers and other threads move the end
+            await asyncio.sleep(min(WATCH_S, self._stop.drain_ends_s - monotonic()))
+        busy = sum(worker.busy for worker in self._workers)
+        if busy:
+            log.warning("The drain has ended. Values that are given back: %d", busy)
+        for worker in self._workers:
             worker.cancel(threads_end_in_s=EXIT_S + 1)
 
-    if signals.drain_s is None:
-        return
-    asyncio.get_running_loop().call_later(signals.drain_s, give_back)
-    if not signals.received:
-        _end_process_in(signals.drain_s + EXIT_S, FAILED)
+    def _limit_lifespans(self) -> None:
+        """The end of a lifespan may wait for a stuck call, which holds a connection of its pool, for example."""
+        if self._has_unfinished_calls():
+            self._stop.exit_in(EXIT_S)
+
+    def _has_unfinished_calls(self) -> bool:
+        return any(worker.timeouts.unfinished() for worker in self._workers)
 
 
 @asynccontextmanager

@@ -1,50 +1,25 @@
-"""Runs a command, and starts it again when a Python file below the working directory changes. For development."""
+"""Notices when a Python file below the working directory changes. For development."""
 
 from __future__ import annotations
 
 import os
-import signal
-import subprocess
-import sys
-import time
 from contextlib import suppress
 
-STOP_SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGBREAK") if hasattr(signal, name)]
-POLL_S = 0.3
-DRAIN_S = 5.0
 _SKIPPED = frozenset({"__pycache__", "node_modules", "chronik-dev"})
 
 
-def run_with_reload(command: list[str]) -> int:
-    """Returns at a signal. A command that fails is started again after the next change."""
-    signals: list[int] = []
-    for number in STOP_SIGNALS:
-        signal.signal(number, lambda number, _: signals.append(number))
-    while not signals:
-        before = _sources()
-        with subprocess.Popen(command) as child:
-            changed = _wait_for_change(before, signals)
-            if changed:
-                print(f"{changed} has changed; starting again", file=sys.stderr, flush=True)
-            _stop(child)
-    return 0
+class Sources:
+    """Remembers when each file was last changed."""
 
+    def __init__(self) -> None:
+        self._known = _sources()
 
-def _wait_for_change(before: dict[str, int], signals: list[int]) -> str | None:
-    while not signals:
-        time.sleep(POLL_S)
-        differences = _sources().items() ^ before.items()
-        if differences:
-            return min(differences)[0]
-    return None
-
-
-def _stop(child: subprocess.Popen[bytes]) -> None:
-    child.terminate()
-    try:
-        child.wait(DRAIN_S)
-    except subprocess.TimeoutExpired:
-        child.kill()
+    def take_change(self) -> str | None:
+        """Return a file that has changed, come or gone since the last call."""
+        before = self._known
+        self._known = _sources()
+        differences = self._known.items() ^ before.items()
+        return min(differences)[0] if differences else None
 
 
 def _sources() -> dict[str, int]:

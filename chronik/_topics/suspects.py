@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from math import inf
 
 TURN_S = 10.0
@@ -31,4 +32,19 @@ class Turn:
                 self._holder = None
 
 
+class Crashes:
+    """Connects a job with the stack at which its process has died. It works only under a parent, which passes these notes on."""
+
+    def __init__(self) -> None:
+        self.on_begin: Callable[[str], None] = lambda place: None
+        """It gets each suspect before its call. A job is named by `place_of`."""
+        self.notes: dict[str, str] = {}
+
+    def last_words(self, place: str) -> str:
+        """Return the reason for a job that has no attempt left, although its last one has no verdict."""
+        reason = "its last attempt was cut short, for example because its process died"
+        return f"{reason}\n{self.notes[place]}" if place in self.notes else reason
+
+
 SUSPECTS_TURN = Turn()
+CRASHES = Crashes()

@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+import threading
 import traceback
+from collections.abc import Iterator
+from types import FrameType, TracebackType
+from typing import Any
 
 from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._topics.calling import Caller
@@ -31,6 +35,7 @@ class Timeouts:
         self._caller = caller
         self._calls = calls
         self._loop = asyncio.get_running_loop()
+        self._loop_thread_id = threading.get_ident()
 
     def excuse(self, late_s: float, now_s: float) -> None:
         """The time of a stall does not count against the calls that have waited for the event loop."""
@@ -76,12 +81,47 @@ class Timeouts:
         """Judge by the clock, because the state of an abandoned call no longer changes."""
         return self._has_expired(call, now_s - CLEAN_UP_S)
 
+    # For the guard of the process, on any thread
+
+    def unfinished(self) -> list[Call]:
+        """Return the calls whose task or thread still runs."""
+        return list({*list(self._calls.tasks), *self._calls.on_threads()})
+
+    def call_of(self, task: asyncio.Task[Any] | None) -> Call | None:
+        return next((call for call, own in list(self._calls.tasks.items()) if task is not None and own is task), None)
+
+    def error_of(self, call: Call) -> TimeoutError:
+        """Return the failure of a call that cannot be stopped. Its traceback shows where the call stands."""
+        trace = None
+        for frame in self._frames_of(call):
+            trace = TracebackType(trace, frame, frame.f_lasti, frame.f_lineno)
+        return self._handler.timeout_error().with_traceback(trace)
+
+    def _frames_of(self, call: Call) -> list[FrameType]:
+        """Return the innermost first, and leave out those by which a thread or the event loop has reached the worker."""
+        task = self._calls.tasks.get(call)
+        is_blocking = task is not None and task is asyncio.current_task(self._loop)
+        if isinstance(task, asyncio.Task) and not call.thread_runs and not is_blocking:
+            return list(_awaiting_frames(task.get_coro()))[::-1]
+        top = sys._current_frames().get(call.thread_id if call.thread_runs else self._loop_thread_id)
+        frames = [] if top is None else [frame for frame, _ in traceback.walk_stack(top)]
+        while frames and frames[-1].f_globals.get("__name__") != Caller.__module__:
+            frames.pop()
+        return frames
+
     def _expired(self, now_s: float) -> list[Call]:
         return [] if self._handler.timeout_s is None else [call for call in list(self._calls.tasks) if self._has_expired(call, now_s)]
 
     def _has_expired(self, call: Call, now_s: float) -> bool:
         timeout_s = self._handler.timeout_s
         return timeout_s is not None and now_s - call.began_s - call.stalled_s >= timeout_s
+
+
+def _awaiting_frames(coroutine: Any) -> Iterator[FrameType]:
+    """Yield the frames of a suspended coroutine and of those that it awaits."""
+    while getattr(coroutine, "cr_frame", None) is not None:
+        yield coroutine.cr_frame
+        coroutine = coroutine.cr_await
 
 
 def _stack_of(call: Call) -> str:

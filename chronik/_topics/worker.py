@@ -33,7 +33,7 @@ from chronik._topics import tracing
 from chronik._topics.calling import Caller
 from chronik._topics.calls import TIMED_OUT_STATES, Call, CallEvent, Calls
 from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError, explained
-from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, report
+from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, place_of, report
 from chronik._topics.handlers import Handler
 from chronik._topics.hooks import Hook, call_hooks
 from chronik._topics.light_tasks import LightTask
@@ -43,7 +43,7 @@ from chronik._topics.places import Places
 from chronik._topics.provisioning import GroupPlan, create_topic, ensure_group
 from chronik._topics.record import received
 from chronik._topics.rollouts import limits_mark
-from chronik._topics.suspects import SUSPECTS_TURN
+from chronik._topics.suspects import CRASHES, SUSPECTS_TURN
 from chronik._topics.threads import Threads
 from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
 from chronik._topics.values import UnknownKindError
@@ -122,6 +122,8 @@ class Worker:
         """The attempts that have ended."""
         self.outcomes = dict.fromkeys(Outcome, 0)
         self.call_seconds = 0.0
+        self.busy_flag: bytearray | memoryview = bytearray(1)
+        """Its byte is 1 while there are calls. `chronik run` replaces it by memory that the keeper can read while the process is frozen."""
         self._calls = Calls()
         self._context = copy_context()
         self._delivery_limit = 0
@@ -310,6 +312,7 @@ class Worker:
         return begun
 
     def _start_task(self, consumer: ShareConsumer, call: Call) -> None:
+        self.busy_flag[0] = 1
         work = self._work(consumer, call)
         if self._caller.has_coroutines:
             task = self._loop.create_task(work, context=self._context.copy())
@@ -382,6 +385,8 @@ class Worker:
     def _free_place(self, call: Call) -> None:
         self._calls.tasks.pop(call, None)
         self._calls.advance(call, CallEvent.TASK_ENDED)
+        if not self._calls.tasks:
+            self.busy_flag[0] = 0
         if self._last_call_ended is not None and not self._calls.tasks:
             self._last_call_ended.set_result(None)
             self._last_call_ended = None
@@ -396,7 +401,7 @@ class Worker:
             consumer.settle(job, Verdict.ACCEPT)
             return
         if job.delivery > handler.last_attempt and (job.ending != Ending.UNKNOWN or job.delivery > FREE_DELIVERIES):
-            raise Reject("its last attempt was cut short, for example because its process died")
+            raise Reject(CRASHES.last_words(place_of(handler, job)))
         if not job.needs_begin:
             await self._call(consumer, call)
             return
@@ -405,6 +410,7 @@ class Worker:
             consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * SUSPECT_PAUSE_S), counts=False)
             return
         try:
+            CRASHES.on_begin(place_of(handler, job))
             await self.begin(consumer, job)
             await self._call(consumer, call)
         finally:

@@ -7,6 +7,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from decimal import Decimal
 
+import psutil
+
 from chronik._cluster.handle import ClusterHandle
 from chronik._kafka.client.administration import topics
 from tests.conditions import WAIT_S
@@ -59,3 +61,8 @@ def wait_for_text(kafka, file, text, count=1):
         kafka.wait_for(lambda: file.exists() and file.read_text().count(text) >= count, PATIENCE_S)
     except AssertionError:
         raise AssertionError(f"{file.name} lacks {text!r}:\n{file.read_text() if file.exists() else ''}") from None
+
+
+def processes_in(folder):
+    """The live processes that work in this folder, whoever their parent is."""
+    return [one for one in psutil.process_iter(["cwd"]) if one.info["cwd"] == str(folder)]

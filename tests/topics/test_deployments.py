@@ -1,4 +1,4 @@
-"""Seeded steps of a service's life with real worker processes: hangs, crashes, deployments of old and new types, and an outage of what it calls."""
+"""Seeded steps of a service's life with real processes: hangs, crashes, freezes, leaks, deployments of old and new types, and outages."""
 
 import json
 import random
@@ -10,11 +10,12 @@ import pytest
 
 import chronik
 from tests.conditions import WAIT_S
-from tests.topics.support import CHRONIK, started
+from tests.topics.support import CHRONIK, processes_in, started
 
 pytestmark = pytest.mark.slow
 KEYS = 8
 ATTEMPTS = 5
+SUPERVISED_ATTEMPTS = 2
 SHOP = """
 import asyncio, json, os
 from dataclasses import dataclass
@@ -65,6 +66,32 @@ async def work(job, record):
 """
 
 
+PLAIN_SHOP = """
+import ctypes, json, os, threading, time
+import chronik
+
+journal = os.open("journal", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+leaked = []
+
+def note(event, number):
+    os.write(journal, json.dumps([event, number, os.getpid()]).encode() + b"\\n")
+
+@chronik.Topic("jobs", dict).handler(group="workers", ordered=True, attempts={attempts}, timeout=3, backoff=0.03)
+def work(job, record):
+    note("began", job["number"])
+    time.sleep(0.05)
+    if job["plan"] == "segfault always" or (job["plan"] == "segfault" and record.attempt == 1):
+        ctypes.string_at(0)
+    if job["plan"] == "freeze" and record.attempt == 1:
+        ctypes.PyDLL(None).sleep(3600)  # PyDLL keeps the GIL
+    if job["plan"] == "hang" and record.attempt == 1:
+        threading.Event().wait()
+    if job["plan"] == "leak":
+        leaked.append(b"x" * 150_000_000)
+    note("done", job["number"])
+"""
+
+
 class Service:
     """Two workers, which start again when they crash. `workers`: the version of each process."""
 
@@ -76,8 +103,11 @@ class Service:
         self.sent = []
         self.workers = {}
         (folder / "journal").touch()
+        self.set_up()
+
+    def set_up(self):
         for version, kinds in {"old": ["paid"], "new": ["paid", "refunded"]}.items():
-            (folder / f"{version}.py").write_text(SHOP.format(kinds=kinds, attempts=ATTEMPTS))
+            (self.folder / f"{version}.py").write_text(SHOP.format(kinds=kinds, attempts=ATTEMPTS))
         self.start("old")
         self.start("old")
 
@@ -153,6 +183,32 @@ class Service:
             self.replace("new", signal.SIGTERM)
 
 
+class SupervisedService(Service):
+    """One parent with two processes, which nobody else starts again. A step waits for its value, so that no two faults meet."""
+
+    def set_up(self):
+        (self.folder / "shop.py").write_text(PLAIN_SHOP.format(attempts=SUPERVISED_ATTEMPTS))
+        command = [*CHRONIK, "run", "shop", "--processes", "2", "--max-memory", "150MB"]
+        self.parent = self.stack.enter_context(started(self.folder, self.kafka.celery_url(), *command))
+
+    def suffer(self, plan):
+        self.traffic()
+        number = self.send_alone(plan)
+        self.traffic()
+        self.wait(lambda: self.count("done", number + 1))
+
+    def traffic(self):
+        for _ in range(self.chance.randrange(5, 20)):
+            self.send()
+
+
+def check_order(service):
+    journal = service.journal()
+    for key in {job["key"] for job in service.sent}:
+        numbers = [number for _, number, _ in journal if service.sent[number]["key"] == key]
+        assert numbers == sorted(numbers), f"the calls of key {key} have overlapped or changed their order"
+
+
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
 def test_no_value_is_dead_before_its_attempts_have_failed(kafka, tmp_path, seed):
     kafka.create_topic("jobs", 2)
@@ -175,6 +231,27 @@ def test_no_value_is_dead_before_its_attempts_have_failed(kafka, tmp_path, seed)
         last_events = {process: event for event, own, process in journal if own == number}
         crashed = sum(event in ("announced", "began") for event in last_events.values())
         assert counts["failed", number] + crashed >= ATTEMPTS, [line for line in journal if line[1] == number]
-    for key in {job["key"] for job in service.sent}:
-        numbers = [number for _, number, _ in journal if service.sent[number]["key"] == key]
-        assert numbers == sorted(numbers), f"the calls of key {key} have overlapped or changed their order"
+    check_order(service)
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 6))])
+def test_under_a_parent_no_innocent_value_is_dead_and_no_process_is_left(kafka, tmp_path, seed):
+    kafka.create_topic("jobs", 2)
+    kafka.configure_group("workers", {"share.redelivery.backoff.ms": 0})
+    with ExitStack() as stack:
+        service = SupervisedService(kafka, tmp_path, stack, seed)
+        plans = ["freeze", "hang", "leak", "leak", "segfault", "segfault always"]
+        service.chance.shuffle(plans)
+        for plan in plans:
+            service.suffer(plan)
+        service.wait(lambda: kafka.lag("workers") == 0)
+        service.parent.send_signal(service.chance.choice([signal.SIGTERM, signal.SIGKILL]))
+        service.wait(lambda: not processes_in(tmp_path))
+    done = {number for event, number, _ in service.journal() if event == "done"}
+    dead = {one.value["number"] for one in chronik.Topic("dlq.workers", dict).read()}
+
+    assert done | dead == set(range(len(service.sent)))
+    assert dead == {job["number"] for job in service.sent if job["plan"] == "segfault always"}
+    log = (tmp_path / "log").read_text()
+    assert all(text in log for text in ("holds the GIL", "cannot be stopped", "--max-memory is", "Segmentation fault"))
+    check_order(service)

@@ -32,6 +32,7 @@ import os, time, chronik
 @chronik.Topic("jobs", str).handler(group="g")
 def work(job):
     if not os.fork():
+        os.setsid()  # or it would end with its parent
         print("the child runs")
     time.sleep(600)
 """
@@ -148,7 +149,7 @@ def test_a_forked_child_does_not_keep_the_locks_of_its_killed_parent(kafka, tmp_
     seen = []
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "app") as worker:
         wait_for_text(kafka, tmp_path / "log", "the child runs")
-        (child,) = psutil.Process(worker.pid).children()
+        (child,) = [one for one in psutil.Process(worker.pid).children() if "app" in one.cmdline()]
     try:
         kafka.run(chronik.Topic("jobs", str).handler(group="g")(seen.append), timeout=PATIENCE_S)
     finally:

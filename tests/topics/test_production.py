@@ -482,7 +482,8 @@ def test_the_probe_is_withheld_in_an_outage_and_for_a_stuck_call(kafka, tmp_path
     def probes():
         return get("/health").status_code, get("/health/live").status_code
 
-    (tmp_path / "shop.py").write_text(HANGING.format(options="timeout=1", **form))
+    patient = "from chronik._topics.processes import guard\nguard.BLOCKED_S = 3600"
+    (tmp_path / "shop.py").write_text(HANGING.format(options="timeout=1", **form) + patient)
     numbers.send(0)
     kafka.kill(1)
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop", "--port", str(port)):

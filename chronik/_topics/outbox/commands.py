@@ -10,7 +10,7 @@ from itertools import chain
 
 from chronik._topics.errors import TopicError, translated
 from chronik._topics.link import link_to
-from chronik._topics.outbox import status
+from chronik._topics.outbox import VARIABLE, status
 from chronik._topics.outbox.database import Database, open_database
 from chronik._topics.outbox.home import Home, record_home
 from chronik._topics.outbox.inspection import OUTDATED, inspect_for_relay, is_outdated
@@ -20,7 +20,6 @@ from chronik._topics.outbox.tables import DIALECTS, printable
 from chronik._topics.outbox.tenants import other_schemas
 from chronik._topics.outbox.using import Connection, create_missing
 
-VARIABLE = "CHRONIK_OUTBOX_URL"
 STATEMENT_S = 60
 """Longer than the relay's, because a command may read the whole backlog."""
 _VERDICTS = ("OK", "WARNING", "CRITICAL", "UNKNOWN")

@@ -81,6 +81,11 @@ class ShareConsumer:
             self._holdings.calls = CallRules(True, timeout_ms)
             self._holdings.suspect_delivery = last_attempt
 
+    def suspect_all_interrupted(self) -> None:
+        """Take turns with all jobs whose member was lost, and not only with those that are close to their last attempt."""
+        with self._lock:
+            self._holdings.suspects_all_interrupted = True
+
     def is_suspect(self, job: Job) -> bool:
         """Whether it may have crashed its process, and must not run beside another such job."""
         return self._holdings.is_suspect(job)

@@ -20,6 +20,8 @@ SURPLUS_S = 2.0
 SUSPECT_DELIVERY = 4
 """Where the leader counts deliveries, records are suspects from this one on."""
 SUSPECTS_MAX = 200
+WEAK_SUSPECT_S = 10.0
+"""A job that is a suspect only because it was interrupted holds up the other suspects for this time."""
 SUSPECT_DELAY_MS = 2_000
 """Further suspects, and those that have waited too long, go back for this time. So they leave the group's locks to other records."""
 
@@ -77,6 +79,7 @@ class Holdings:
         self.close_at_s: float | None = None
         self.calls = CallRules()
         self.suspect_delivery = SUSPECT_DELIVERY
+        self.suspects_all_interrupted = False
         self.topics: frozenset[str] = frozenset()
         self.due_at: dict[TopicIdPartition, float] = {}
         self._due: dict[TopicIdPartition, dict[Job, None]] = {}
@@ -122,6 +125,9 @@ class Holdings:
         self._taken.discard(job)
 
     def is_suspect(self, job: Job) -> bool:
+        return self._is_strong_suspect(job) or (self.suspects_all_interrupted and job.ending == Ending.INTERRUPTED)
+
+    def _is_strong_suspect(self, job: Job) -> bool:
         return job.needs_begin and (job.ending == Ending.CRASHED or job.delivery >= self.suspect_delivery)
 
     def settle(self, job: Job, verdict: Verdict, now_s: float) -> bool:
@@ -213,6 +219,9 @@ class Holdings:
 
     def renew(self, now_s: float) -> None:
         """Make all locks due, and give back the jobs that have waited too long."""
+        last = self._last_suspect
+        if last is not None and not self._is_strong_suspect(last) and now_s - last.arrived_s >= WEAK_SUSPECT_S:
+            self._last_suspect = None
         if self._last_suspect in self._taken:
             self._release([job for job in self._suspects if now_s - job.arrived_s >= SURPLUS_S], now_s, SUSPECT_DELAY_MS)
         surplus = [job for job in (*self._fresh, *self._suspects) if now_s - job.arrived_s >= SURPLUS_S]

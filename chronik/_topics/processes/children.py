@@ -1,0 +1,111 @@
+"""The parent's view of one worker process, and of the place that successive processes fill."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from math import inf
+from queue import SimpleQueue
+from typing import Any
+
+from chronik._clock import monotonic
+from chronik._topics.processes.link import start_linked
+from chronik._topics.processes.rules import EXIT_S, LAST_STEPS_S
+
+KEEPER_S = 2.0
+"""The parent waits so long for the keeper of a process that has ended, which ends its children."""
+BACKOFF_S = 0.5
+BACKOFF_S_MAX = 16.0
+DEATHS_REPORTED = 3
+"""From so many deaths in a row on, the command is unhealthy."""
+STABLE_S = 30.0
+"""A process that has worked for this time clears the deaths before it."""
+
+
+class Child:
+    """A child is a worker process. A thread receives its messages, and another sends the orders, because a frozen process reads none."""
+
+    def __init__(self, words: Sequence[str], on_crashes: Callable[[dict[str, str]], None]) -> None:
+        self.process, self._link = start_linked([sys.executable, "-P", "-m", "chronik._topics.command", *words])
+        self.status: dict[str, Any] = {"has_started": False, "is_leaving": False, "problem": "it is starting", "metrics": []}
+        """The last that `Supervised.report` has sent."""
+        self.gauges: SimpleQueue[list[str]] = SimpleQueue()
+        """The answers to the order `scrape`."""
+        self.silent_s = 0.0
+        """The time since the last status. The parent adds its ticks up, because a clock would also count a suspension."""
+        self.worked_s = 0.0
+        self.kill_at_s = inf
+        self._on_crashes = on_crashes
+        self._orders: SimpleQueue[dict[str, object] | None] = SimpleQueue()
+        self._receiver = threading.Thread(target=self._receive, daemon=True)
+        self._receiver.start()
+        threading.Thread(target=self._send_orders, daemon=True).start()
+
+    @property
+    def name(self) -> str:
+        return f"process {self.process.pid}"
+
+    @property
+    def has_started(self) -> bool:
+        return bool(self.status["has_started"])
+
+    def order(self, **order: object) -> None:
+        self._orders.put(order)
+
+    def stop(self, drain_s: float | None) -> None:
+        """The process ends by itself after the drain. The parent has to kill only one that is frozen."""
+        self.order(drain_s=drain_s)
+        if drain_s is not None:
+            self.kill_at_s = min(self.kill_at_s, monotonic() + drain_s + EXIT_S + LAST_STEPS_S + 1)
+
+    def maybe_reap(self) -> bool:
+        """Return whether the process has ended. Its last messages have then arrived."""
+        if self.process.poll() is None:
+            return False
+        self._receiver.join(KEEPER_S)
+        self._orders.put(None)
+        return True
+
+    def describe_end(self) -> str:
+        code = self.process.returncode
+        if code >= 0:
+            return f"{self.name} has exited with {code}"
+        return f"{self.name} has died of signal {-code} ({signal.strsignal(-code)})"
+
+    def _receive(self) -> None:
+        for message in self._link.receive():
+            if "crashes" in message:
+                self._on_crashes(message["crashes"])
+            elif "gauges" in message:
+                self.gauges.put(message["gauges"])
+            else:
+                self.status = message
+                self.silent_s = 0.0
+
+    def _send_orders(self) -> None:
+        while (order := self._orders.get()) is not None:
+            self._link.send(**order)
+        self._link.connection.close()
+
+
+@dataclass(eq=False)
+class Place:
+    """A place is one of the N in `--processes N`."""
+
+    child: Child | None = None
+    """This process takes the values. One that is leaving has no place."""
+    deaths: int = 0
+    """So many of its processes have died in a row."""
+    last_death: str = ""
+    start_at_s: float = -inf
+    """An empty place is filled from this time on."""
+
+    def notice_death(self, description: str, now_s: float) -> None:
+        """The first death is made up for at once, and further ones after a wait that doubles."""
+        doublings = min(self.deaths, 32)
+        self.start_at_s = now_s + (min(BACKOFF_S * 2**doublings, BACKOFF_S_MAX) if self.deaths else 0.0)
+        self.deaths += 1
+        self.last_death = description

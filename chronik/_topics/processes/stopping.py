@@ -1,0 +1,121 @@
+"""Notes the requests to stop a worker process, and ends it if it outlasts its drain."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from math import inf
+from typing import NoReturn
+
+from chronik._clock import monotonic
+from chronik._echoes import Echoes
+from chronik._topics.processes.rules import EXIT_S, FAILED, LAST_STEPS_S
+
+log = logging.getLogger("chronik")
+
+
+class Stop:
+    """A stop begins with a signal, or with an order of the parent. A repeated signal ends the process at once."""
+
+    def __init__(self, drain_s: float | None) -> None:
+        self.drain_s = drain_s
+        self.is_requested = False
+        self.drain_ends_s = inf
+        """The jobs that still run at this time are given back."""
+        self.last_steps: list[Callable[[], object]] = [_flush_output]
+        """`exit` runs these, and then `settle_calls`."""
+        self.settle_calls: Callable[[], None] | None = None
+        """Without it, the calls that still run count as crashed."""
+        self._has_begun = False
+        """The application is imported, so it may have something to clean up."""
+        self._received: set[int] = set()
+        self._cancel_start: Callable[[], object] | None = None
+        self._echoes = Echoes()
+        self._exiting = threading.Lock()
+
+    def listen(self, numbers: Sequence[int]) -> None:
+        """The children of a handler get the earlier handlers back, because multiprocessing ends them with SIGTERM."""
+        self._has_begun = True
+        for number in numbers:
+            before = signal.signal(number, self._receive)
+            if hasattr(os, "register_at_fork"):
+                os.register_at_fork(after_in_child=partial(signal.signal, number, before))
+
+    @contextmanager
+    def ending_start(self) -> Iterator[None]:
+        """Inside it, a request cancels the present task. No value has begun, so there is nothing to wait for."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._cancel_start = partial(task.get_loop().call_soon_threadsafe, task.cancel)
+        try:
+            if self.is_requested:
+                raise asyncio.CancelledError
+            yield
+        finally:
+            self._cancel_start = None
+
+    def request(self, drain_s: float | None) -> None:
+        """Any thread may call it. Of several requests, the drain that ends first holds."""
+        was_requested = self.is_requested
+        self.is_requested = True
+        cancel_start = self._cancel_start
+        if not self._has_begun:
+            self.exit(0)
+        if cancel_start is None:
+            self.limit_drain(drain_s)
+        elif not was_requested:
+            cancel_start()
+            self.exit_in(EXIT_S)
+
+    def limit_drain(self, drain_s: float | None) -> None:
+        if drain_s is not None:
+            self.drain_ends_s = min(self.drain_ends_s, monotonic() + drain_s)
+            self.exit_in(drain_s + EXIT_S)
+
+    def exit_in(self, seconds: float) -> None:
+        """Python would wait for threads that hang."""
+        code = 0 if self.is_requested else FAILED
+
+        def exit_late() -> None:
+            self.last_steps.insert(0, partial(log.warning, "Exiting, although some work has not ended"))
+            self.exit(code)
+
+        timer = threading.Timer(seconds, exit_late)
+        timer.daemon = True
+        timer.start()
+
+    def exit(self, code: int) -> NoReturn:
+        """End the process after its last steps, which may hang on a lock or on the cluster."""
+        self._exiting.acquire()
+        try:
+            steps = threading.Thread(target=self._take_last_steps, daemon=True)
+            steps.start()
+            steps.join(LAST_STEPS_S)
+        finally:
+            os._exit(code)
+
+    def _take_last_steps(self) -> None:
+        for step in list(self.last_steps):
+            step()
+        if self.settle_calls is not None:
+            self.settle_calls()
+
+    def _receive(self, number: int, _frame: object) -> None:
+        if not self._echoes.is_new_request():
+            return
+        if number in self._received:
+            os._exit(FAILED)
+        self._received.add(number)
+        self.request(self.drain_s)
+
+
+def _flush_output() -> None:
+    with suppress(OSError, ValueError):  # it is closed
+        sys.stdout.flush()

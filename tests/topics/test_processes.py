@@ -1,0 +1,403 @@
+"""`chronik run` with a parent, and what guards a process without one: calls that hang, freeze, crash, leak or start children."""
+
+import os
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager, suppress
+
+import httpx
+import psutil
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+import chronik
+from benchmarks.ports import free_ports
+from chronik._topics.processes.keeper import GRACE_S
+from tests.conditions import WAIT_S
+from tests.topics.support import CHRONIK, environment, processes_in, reasons, started, wait_for_text
+
+SHOP = """
+import asyncio, ctypes, multiprocessing, os, subprocess, sys, threading, time
+import chronik
+from chronik._topics import timeouts
+from chronik._topics.processes import guard
+
+timeouts.CLEAN_UP_S = 0.2
+guard.BLOCKED_S = 1
+leaked = []
+if os.path.exists("broken"):
+    sys.exit(7)
+
+def say(text):
+    os.write(1, f"{{text}}\\n".encode())
+
+def act(job):
+    if job == "hang":
+        threading.Event().wait()
+    if job == "freeze":
+        ctypes.PyDLL(None).sleep(3600)  # PyDLL keeps the GIL
+    if job == "freeze until go":
+        ctypes.PyDLL(None).system(b"while [ ! -e go ]; do sleep 0.1; done")
+    if job == "segfault":
+        ctypes.string_at(0)
+    if job == "leak":
+        leaked.append(b"x" * 200_000_000)
+    if job == "breakpoint":
+        breakpoint()
+    if job == "children":
+        fork = multiprocessing.get_context("fork").Process(target=time.sleep, args=(3600,))
+        fork.start()
+        deaf = subprocess.Popen(["sh", "-c", "trap '' TERM; sleep 3600"])
+        say(f"children {{fork.pid}} {{deaf.pid}}")
+    while job in ("long", "children") and not os.path.exists("go"):
+        time.sleep(0.02)
+
+@chronik.Topic("timed", str).handler(group="timed", timeout={timeout}, attempts={attempts}, backoff=0)
+{kind} timed(job, record):
+    say(f"began {{job}} in attempt {{record.attempt}} of process {{os.getpid()}}")
+    {deaf}
+    act(job)
+    say(f"did {{job}}")
+
+@chronik.Topic("untimed", str).handler(group="untimed", attempts={attempts})
+def untimed(job, record):
+    say(f"began {{job}} in attempt {{record.attempt}} of process {{os.getpid()}}")
+    act(job)
+    say(f"did {{job}}")
+"""
+IGNORE = """
+async def ignore():
+    try:
+        await asyncio.sleep(3600)
+    except asyncio.CancelledError:
+        pass
+"""
+FIRST_PROCESS = ["unshare", "--pid", "--kill-child", "--mount-proc"]
+timed = chronik.Topic("timed", str)
+untimed = chronik.Topic("untimed", str)
+
+
+class Shop:
+    """An application in a folder, and what its processes have written."""
+
+    def __init__(self, kafka, folder):
+        self.kafka = kafka
+        self.folder = folder
+        (self.port,) = free_ports(1)
+        self.write()
+        for group in ("timed", "untimed"):
+            kafka.configure_group(group, {"share.redelivery.backoff.ms": 0})
+
+    def write(self, timeout=1, attempts=1, kind="def", deaf="", more=""):
+        (self.folder / "shop.py").write_text(SHOP.format(timeout=timeout, attempts=attempts, kind=kind, deaf=deaf) + more)
+
+    @contextmanager
+    def run(self, *flags, before=()):
+        """At the end, no process of the command may be left."""
+        with started(self.folder, self.kafka.celery_url(), *before, *CHRONIK, "run", "shop", "--port", str(self.port), *flags) as process:
+            yield process
+        self.wait(lambda: not processes_in(self.folder))
+
+    @property
+    def log(self):
+        return (self.folder / "log").read_text()
+
+    def wait(self, condition):
+        try:
+            self.kafka.wait_for(condition, WAIT_S)
+        except AssertionError:
+            raise AssertionError(self.log[-6000:]) from None
+
+    def wait_for(self, text, count=1):
+        wait_for_text(self.kafka, self.folder / "log", text, count)
+
+    def calls(self, job):
+        """The attempt and the process of each call."""
+        return [tuple(map(int, found)) for found in re.findall(rf"began {job} in attempt (\d+) of process (\d+)", self.log)]
+
+    def go(self):
+        (self.folder / "go").touch()
+
+    def get(self, path):
+        with suppress(httpx.ConnectError):
+            return httpx.get(f"http://127.0.0.1:{self.port}{path}", timeout=WAIT_S).text
+        return ""
+
+    def wait_until_healthy(self):
+        self.wait(lambda: self.get("/health") == "ok\n")
+
+    def metric(self, name, **labels):
+        samples = [one for family in text_string_to_metric_families(self.get("/metrics")) for one in family.samples]
+        return sum(one.value for one in samples if one.name == name and labels.items() <= one.labels.items())
+
+
+@pytest.fixture
+def shop(kafka, tmp_path):
+    return Shop(kafka, tmp_path)
+
+
+def test_one_port_serves_all_processes_and_a_killed_one_is_replaced(shop):
+    with shop.run("--processes", "2") as parent:
+        shop.wait_until_healthy()
+        untimed.send_many(["quick"] * 5)
+        shop.wait(lambda: shop.metric("chronik_handler_calls_total", outcome="done") == 5 and shop.kafka.lag("untimed") == 0)
+        assert shop.metric("chronik_handler_concurrency", group="untimed") == 20
+        assert shop.metric("chronik_handler_up", group="untimed") == 1
+        os.kill(shop.calls("quick")[0][1], signal.SIGKILL)
+        shop.wait_for("has died of signal 9")
+        shop.wait_until_healthy()
+        assert shop.metric("chronik_handler_calls_total", outcome="done") == 5
+        assert shop.metric("chronik_run_replacements_total", cause="died") == 1
+        assert shop.metric("chronik_run_healthy_processes") == len(psutil.Process(parent.pid).children()) == 2
+        parent.terminate()
+        assert parent.wait(WAIT_S) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
+@pytest.mark.parametrize("reaches_all", [False, True])
+def test_a_signal_lets_the_running_value_finish(shop, number, reaches_all):
+    """A terminal and systemd signal all processes."""
+    untimed.send("long")
+    with shop.run("--processes", "1", before=["env", "--default-signal"]) as parent:
+        shop.wait_for("began long")
+        for process in [psutil.Process(parent.pid), *(psutil.Process(parent.pid).children() if reaches_all else [])]:
+            process.send_signal(number)
+        shop.wait_for("Waiting for the values that have begun: 1")
+        shop.wait(lambda: "stopping" in shop.get("/health"))
+        shop.go()
+        assert parent.wait(WAIT_S) == 0
+    assert "did long" in shop.log and shop.kafka.lag("untimed") == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flags", [("--drain", "0s"), ("--drain", "0s", "--processes", "1")])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_no_child_outlives_the_command_or_keeps_its_port(shop, flags, number):
+    untimed.send("children")
+    with shop.run(*flags) as process:
+        shop.wait(lambda: re.search(r"children \d+", shop.log))
+        if number == signal.SIGKILL and "--processes" not in flags:
+            wait_for_looks_of_keeper(shop, process.pid)
+        process.send_signal(number)
+        process.wait(WAIT_S)
+        socket.create_server(("127.0.0.1", shop.port)).close()
+
+
+def wait_for_looks_of_keeper(shop, pid):
+    """It waits for its pipe once for each beat."""
+    (keeper,) = [one for one in psutil.Process(pid).children() if "keeper.py" in " ".join(one.cmdline())]
+    before = keeper.num_ctx_switches().voluntary
+    shop.wait(lambda: keeper.num_ctx_switches().voluntary >= before + 3)
+
+
+def test_a_plain_function_past_its_timeout_fails_where_it_stood_and_other_calls_finish(shop):
+    untimed.send("long")
+    with shop.run("--processes", "1"):
+        shop.wait_for("began long")
+        timed.send("hang")
+        shop.wait_for("takes no more values")
+        shop.wait_for("Started process", 2)
+        untimed.send("quick")
+        shop.wait_for("did quick")
+        assert shop.kafka.lag("timed") == 1, "the job keeps its lock while its thread runs"
+        shop.go()
+        (reason,) = reasons(shop.kafka, "timed", 1)
+        ((_, old),) = shop.calls("hang")
+        shop.wait(lambda: not psutil.pid_exists(old))
+        assert shop.metric("chronik_handler_calls_total", outcome="dead") == 1
+    assert reason.startswith("TimeoutError: the call has passed its timeout of 1 s") and "threading.Event().wait()" in reason
+    assert shop.calls("long") == [(1, old)] and "did long" in shop.log
+    assert shop.calls("quick") != [(1, old)]
+
+
+@pytest.mark.slow
+def test_a_coroutine_that_ignores_its_cancellation_fails_where_it_stood(shop):
+    shop.write(kind="async def", deaf="while True: await ignore()", more=IGNORE)
+    timed.send("hang")
+    with shop.run("--processes", "1"):
+        (reason,) = reasons(shop.kafka, "timed", 1)
+    assert reason.startswith("TimeoutError") and "await asyncio.sleep(3600)" in reason
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flags", [(), ("--processes", "1")])
+def test_a_coroutine_that_blocks_the_loop_ends_its_process_and_only_it_fails(shop, flags):
+    shop.write(kind="async def")
+    untimed.send("long")
+    with shop.run(*flags) as process:
+        shop.wait_for("began long")
+        timed.send("hang")
+        (reason,) = reasons(shop.kafka, "timed", 1)
+        if flags:
+            shop.wait_for("began long in attempt 1", 2)
+        else:
+            assert process.wait(WAIT_S) == 1
+    assert reason.startswith("TimeoutError") and "threading.Event().wait()" in reason
+    assert "has blocked the event loop" in shop.log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("job", "event"), [("segfault", "has crashed"), ("freeze", "by a call that holds the GIL")])
+def test_only_the_job_that_ends_its_process_loses_attempts_and_its_letter_has_the_stack(shop, job, event):
+    shop.write(attempts=2, timeout=2, kind="def", deaf="time.sleep(0.2)")
+    timed.send_many(["quick", job, "quick", "quick"])
+    with shop.run("--processes", "2"):
+        (reason,) = reasons(shop.kafka, "timed", 1)
+        shop.wait(lambda: shop.kafka.lag("timed") == 0)
+    assert event in reason and re.search(r'shop.py", line \d+ in act', reason)
+    assert [attempt for attempt, _ in shop.calls(job)] == [1, 1, 2]
+    assert {attempt for attempt, _ in shop.calls("quick")} == {1}
+    assert shop.log.count(event) >= 3
+
+
+@pytest.mark.slow
+def test_a_process_past_its_memory_is_replaced_and_no_job_loses_its_only_attempt(shop):
+    untimed.send("long")
+    with shop.run("--max-memory", "200MB"):
+        shop.wait_for("began long")
+        untimed.send("leak")
+        shop.wait_for("and --max-memory is 200.0 MiB")
+        shop.wait_for("Started process", 2)
+        untimed.send("quick")
+        shop.wait_for("did quick")
+        shop.go()
+        ((_, old),) = shop.calls("long")
+        shop.wait(lambda: shop.kafka.lag("untimed") == 0 and not psutil.pid_exists(old))
+        assert shop.metric("chronik_run_replacements_total", cause="retired") == 1
+    assert shop.log.count("did ") == 3 and shop.calls("quick") != [(1, old)]
+
+
+@pytest.mark.slow
+def test_a_process_that_keeps_dying_waits_longer_each_time_and_is_unhealthy(shop):
+    with shop.run("--processes", "1") as parent:
+        shop.wait_until_healthy()
+        (shop.folder / "broken").touch()
+        psutil.Process(parent.pid).children()[0].kill()
+        shop.wait(lambda: "processes have died in a row" in shop.get("/health"))
+        assert "has exited with 7" in shop.get("/health") and shop.get("/health/live") == "ok\n"
+        (shop.folder / "broken").unlink()
+        untimed.send("quick")
+        shop.wait_for("did quick")
+    assert re.findall(r"the next starts in (\d+) s", shop.log)[:3] == ["0", "1", "2"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "code", "message"),
+    [
+        ("shpo --processes 2", 2, "there is no module shpo"),
+        ("shop --processes 0", 2, "write one from 1 to 256"),
+        ("shop --max-memory 512", 2, "write the size with its unit"),
+        ("shop --max-memory much", 2, "is not a size"),
+        ("shop --max-memory 5MB", 1, "before its first call, the process takes"),
+    ],
+)
+def test_a_mistake_ends_the_command(shared_kafka, tmp_path, flags, code, message):
+    (tmp_path / "shop.py").write_text("import chronik\nchronik.Topic('unused', str).handler(group='unused')(print)")
+    command = [*CHRONIK, "run", *flags.split()]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment(shared_kafka.celery_url()), capture_output=True, text=True, timeout=WAIT_S, check=False
+    )
+    assert (done.returncode, message in done.stderr) == (code, True), done.stderr
+
+
+@pytest.mark.slow
+def test_a_reload_costs_no_attempt(shop):
+    untimed.send("long")
+    with shop.run("--reload", "--drain", "0s"):
+        for saves in (1, 2):
+            shop.wait_for("began long", saves)
+            shop.write(more="#" * saves)
+        shop.wait_for("began long", 3)
+    assert [attempt for attempt, _ in shop.calls("long")] == [1, 1, 1]
+
+
+@pytest.mark.slow
+def test_the_parent_serves_the_gauges_of_the_relay(shop):
+    subprocess.run([*CHRONIK, "outbox", "create", "sqlite:///shop.db"], cwd=shop.folder, env=environment(shop.kafka.celery_url()), check=True)
+    with shop.run("--processes", "2", "--outbox", "sqlite:///shop.db"):
+        shop.wait_until_healthy()
+        shop.wait(lambda: shop.metric("chronik_outbox_relay_up") == 1)
+    assert shop.log.count("Outbox: relaying") >= 1
+
+
+def can_unshare():
+    return shutil.which("unshare") is not None and subprocess.run([*FIRST_PROCESS, "true"], capture_output=True, check=False).returncode == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_first_process", [False, True])
+def test_without_a_parent_a_frozen_process_logs_its_stack_and_exits(shop, is_first_process):
+    if is_first_process and not can_unshare():
+        pytest.skip("needs the right to make a namespace of processes, as a container has")
+    timed.send("freeze")
+    with shop.run(before=FIRST_PROCESS if is_first_process else ()) as process:
+        assert process.wait(WAIT_S) == (signal.SIGVTALRM if is_first_process else -signal.SIGVTALRM)
+    assert "by a call that holds the GIL" in shop.log and re.search(r'shop.py", line \d+ in act', shop.log)
+
+
+def test_without_a_parent_a_segfault_logs_its_traceback(shop):
+    timed.send("segfault")
+    with shop.run() as process:
+        assert process.wait(WAIT_S) == -signal.SIGSEGV
+    assert re.search(r'shop.py", line \d+ in act', shop.log)
+
+
+@pytest.mark.slow
+def test_a_handler_without_a_timeout_may_hold_the_gil(shop):
+    untimed.send("freeze until go")
+    with shop.run() as process:
+        shop.wait_for("began freeze")
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(GRACE_S + 4)
+        shop.go()
+        shop.wait_for("did freeze")
+
+
+@pytest.mark.slow
+def test_a_suspension_does_not_end_a_process(shop):
+    timed.send("long")
+    with shop.run() as process:
+        shop.wait_for("began long")
+        process.send_signal(signal.SIGSTOP)
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(GRACE_S + 4)
+        process.send_signal(signal.SIGCONT)
+        shop.go()
+        timed.send("quick")
+        shop.wait_for("did quick")
+        assert process.poll() is None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "flags"), [("async def", []), ("def", ["--reload"])])
+def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
+    shop.write(kind=kind)
+    timed.send("breakpoint")
+    command = [*CHRONIK, "run", "shop", *flags]
+    with (
+        open(shop.folder / "log", "ab") as log,
+        subprocess.Popen(
+            command, cwd=shop.folder, env=environment(shop.kafka.celery_url()), stdin=subprocess.PIPE, stdout=log, stderr=log
+        ) as process,
+    ):
+        try:
+            shop.wait_for("(Pdb)")
+            with pytest.raises(subprocess.TimeoutExpired):
+                process.wait(5)
+            process.stdin.write(b"continue\n")
+            process.stdin.flush()
+            shop.wait_for("did breakpoint")
+        finally:
+            process.terminate()
+    assert len(shop.calls("breakpoint")) == 1
+
+
+def test_the_parent_does_not_import_the_client():
+    program = "import sys, chronik._topics.processes.parent, chronik._topics.arguments as a; a.parse(['run', 'shop']); print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    assert not {"asyncio", "chronik._topics.worker", "chronik._kafka.client.connection", "psutil"} & set(modules)

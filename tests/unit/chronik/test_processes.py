@@ -1,0 +1,108 @@
+"""The rules of the keeper and the parent of `chronik run`, without processes."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from chronik._kafka.client.sharing.holdings import WEAK_SUSPECT_S, Holdings, Job, TopicIdPartition
+from chronik._kafka.records.reader import Record
+from chronik._kafka.sharing import Ending
+from chronik._topics.processes import keeper, totals
+from chronik._topics.processes.children import BACKOFF_S_MAX, Place
+
+HANDLERS = {"quick": 3, "slow": 30, "untimed": None}
+NEVER = None
+
+
+def frozen_s(monkeypatch, busy, has_parent=False, is_exempt=False):
+    """After how long without a beat the keeper ends a process, less its grace."""
+    signals = []
+    monkeypatch.setattr(keeper, "descendants", lambda pid: [])
+    monkeypatch.setattr(keeper, "_maybe_signal", lambda pid, number: signals.append(number))
+    monkeypatch.setattr(keeper, "_is_stopped", lambda pid: False)
+    one = keeper.Keeper(0, has_parent, [name in busy for name in HANDLERS])
+    one.read(json.dumps({"timeouts_s": list(HANDLERS.values())}))
+    for _ in range(3):  # the silences before a beat do not add up
+        one.tick()
+    one.read(json.dumps({"is_exempt": is_exempt}))
+    for ticks in range(1, 1000):
+        one.tick()
+        if signals:
+            return ticks * keeper.TICK_S - keeper.GRACE_S
+    return NEVER
+
+
+@pytest.mark.parametrize(
+    ("busy", "has_parent", "expected_s"),
+    [
+        (["quick"], False, 3),
+        (["quick", "slow"], False, 30),
+        (["untimed"], False, NEVER),
+        ([], False, NEVER),
+        (["untimed", "quick"], False, keeper.UNTIMED_S),
+        (["untimed"], True, keeper.UNTIMED_S),
+    ],
+)
+def test_a_frozen_process_ends_when_each_running_call_has_passed_its_timeout(monkeypatch, busy, has_parent, expected_s):
+    assert frozen_s(monkeypatch, busy, has_parent) == expected_s
+
+
+def test_a_process_in_a_debugger_is_never_ended(monkeypatch):
+    assert frozen_s(monkeypatch, ["quick"], has_parent=True, is_exempt=True) is NEVER
+
+
+@pytest.mark.parametrize("has_lists", [keeper.HAS_CHILD_LISTS, False], ids=["own way", "ps"])
+def test_descendants_have_grandchildren_but_no_other_session(monkeypatch, has_lists):
+    monkeypatch.setattr(keeper, "HAS_CHILD_LISTS", has_lists)
+    program = """
+import os, subprocess
+child = subprocess.Popen(["sh", "-c", "cat <&9 & echo $!; wait"], stdout=subprocess.PIPE, pass_fds=[os.dup2(0, 9)])
+apart = subprocess.Popen(["cat"], start_new_session=True)
+print(child.pid, int(child.stdout.readline()), flush=True)
+child.wait()
+apart.wait()
+"""
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        expected = sorted(map(int, process.stdout.readline().split()))
+        assert sorted(keeper.descendants(process.pid)) == expected
+
+
+def test_the_wait_after_a_death_doubles_up_to_a_limit():
+    place = Place()
+    waits_s = []
+    for _ in range(2000):
+        place.notice_death("it has died", 100.0)
+        waits_s.append(place.start_at_s - 100)
+    assert waits_s[:5] == [0, 1, 2, 4, 8] and set(waits_s[5:]) == {BACKOFF_S_MAX}
+
+
+def test_metrics_are_combined_by_their_meaning():
+    def lines(calls, oldest_s, up):
+        samples = {"calls_total": calls, "oldest_call_seconds": oldest_s, "up": up}
+        pairs = [(f"# TYPE chronik_handler_{name} x", f'chronik_handler_{name}{{handler="a b"}} {value}') for name, value in samples.items()]
+        return [line for pair in pairs for line in pair]
+
+    assert totals.combined([lines(2, 0.5, 1), lines(3, 7.5, 0)]) == lines(5, 7.5, 0)
+    assert totals.combined([lines(2, 0.5, 1), totals.counters(lines(3, 7.5, 0))]) == lines(5, 0.5, 1)
+    assert totals.combined([lines(2, 0.5, 1), totals.without_up(lines(3, 7.5, 0))]) == lines(5, 7.5, 1)
+
+
+@pytest.mark.parametrize(("ending", "holds_up_for_ever"), [(Ending.INTERRUPTED, False), (Ending.CRASHED, True)])
+def test_interrupted_jobs_take_turns_but_a_long_one_lets_the_next_begin(ending, holds_up_for_ever):
+    holdings = Holdings()
+    holdings.prefetch = 10
+    holdings.suspects_all_interrupted = True
+    holdings.subscribe(frozenset({"jobs"}), 0)
+
+    def arrive(offset, now_s):
+        record = Record(offset=offset, timestamp=0, key=None, value=b"", headers=[])
+        holdings.add(Job(TopicIdPartition("jobs", b"", 0), record, 1, now_s, ending=ending), now_s)
+
+    arrive(0, 0)
+    assert holdings.take() is not None
+    arrive(1, WEAK_SUSPECT_S - 1)
+    assert holdings.take() is None
+    holdings.renew(WEAK_SUSPECT_S)
+    assert (holdings.take() is None) == holds_up_for_ever
