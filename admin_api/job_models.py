@@ -20,6 +20,12 @@ class JobScope(Request):
     topic: Name | None = None
 
 
+class JobTopic(Request):
+    """A topic, with the jobs of all share groups."""
+
+    topic: Name
+
+
 class JobFilter(JobScope):
     state: State | None = None
     key: str | None = Field(None, description="The whole key, or the id of a task.")

@@ -11,12 +11,12 @@ from admin_api.answers import error
 from admin_api.changes import described
 from admin_api.console import RecordsGate, gateway_caller
 from admin_api.guard import STATUS
-from admin_api.job_models import JobIntent, JobPage, JobPlan, JobScope, JobSearch
+from admin_api.job_models import JobIntent, JobPage, JobPlan, JobScope, JobSearch, JobTopic
 from admin_api.models import ErrorReport
 from admin_api.proxy import Proxy
 from admin_api.rules import AS_CLIENT, CHANGE_AS_CLIENT, needs
 from broker.node.parts.refused import Refused
-from chronik._jobs.reports import JobOutcome, JobSummary, PauseOutcome
+from chronik._jobs.reports import JobLosses, JobOutcome, JobSummary, PauseOutcome
 
 
 def job_routes(gate: Gate, proxy: Proxy) -> APIRouter:
@@ -41,6 +41,12 @@ def job_routes(gate: Gate, proxy: Proxy) -> APIRouter:
     @needs(AS_CLIENT)
     async def summary(request: Request, query: Annotated[JobScope, Query()]) -> Response:
         """Jobs of a share group, counted by state and by exception."""
+        return await forward(request)
+
+    @routes.get("/losses", responses=described(JobLosses))
+    @needs(AS_CLIENT)
+    async def losses(request: Request, query: Annotated[JobTopic, Query()]) -> Response:
+        """Count the unfinished jobs and open dead letters that the deletion of a topic would drop."""
         return await forward(request)
 
     @routes.get("/plan", responses=described(JobPlan))

@@ -68,6 +68,8 @@ def test_the_jobs_of_a_handler_are_found_and_repaired(cluster, tmp_path):
         assert data(cluster, "jobs billing discard --dry-run")["counted"] == 3
         assert "it is dead" in run(cluster, "jobs billing run-now orders:0:3 --yes", code=4)
         assert get(cluster, "/admin/jobs/summary?group=billing")["states"] == STATES
+        losses = [get(cluster, f"/admin/jobs/losses?topic={topic}") for topic in ("dlq.billing", "nothing")]
+        assert [(one["open_letters"], one["uncounted"]) for one in losses] == [(3, []), (0, [])]
 
         (tmp_path / "mended").touch()
         assert "a worker already had 1" in run(cluster, "jobs billing cancel --running --yes")

@@ -276,7 +276,7 @@ def test_a_deleted_topic_comes_back(cluster: ProcessCluster) -> None:
     wait_applied(cluster)
     text("topic", "create", "mistake", "--partitions", "1", "--config", "share.group.id=newcomers")
     text("produce", "mistake", data=b"job\n")
-    wait_until("the job", lambda: any(one["group"] == "newcomers" and one["lag"] for one in ask("lag")))
+    wait_applied(cluster)
     assert ask("topic", "undelete", "mistake", "--id", kept["topic_id"], "--replace")["losses"]["unfinished_jobs"] == 1
     wait_until("its records again", lambda: [one["value"] for one in consumed("mistake")] == ["a", "b", "c"])
     assert "no deleted topic" in text("topic", "undelete", "other", code=Exit.NOT_FOUND)

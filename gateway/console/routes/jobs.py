@@ -8,13 +8,15 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Query, Response
 
-from admin_api.job_models import JobFilter, JobIntent, JobPlan, JobScope, JobSearch
+from admin_api.job_models import JobFilter, JobIntent, JobPlan, JobScope, JobSearch, JobTopic
 from chronik._formats import exact_json
 from chronik._formats.json_jobs import job_to_json
 from chronik._jobs.client import letters
 from chronik._jobs.client.listing import STATES, JobListing
+from chronik._jobs.client.losses import topic_losses
 from chronik._jobs.client.pausing import set_paused
 from chronik._jobs.client.plans import Plan
+from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.client.unfinished import Place, Selection
 from chronik._jobs.dead_letters import origin_of
 from chronik._jobs.reports import JobFacts
@@ -62,6 +64,13 @@ def whole_jobs(visit: Reading, search: Annotated[JobSearch, Query()]) -> Respons
 @admin_routes.get("/jobs/summary")
 def summary(visit: Reading, scope: Annotated[JobScope, Query()]) -> Response:
     return answer(JobListing(visit.client, scope.group, Selection(topic=scope.topic)).summary())
+
+
+@admin_routes.get("/jobs/losses")
+def losses(visit: Reading, wanted: Annotated[JobTopic, Query()]) -> Response:
+    """A topic that does not exist has nothing to lose."""
+    exists = find_topic(visit.client, wanted.topic) is not None
+    return answer(topic_losses(visit.client, [wanted.topic] if exists else []))
 
 
 @routes.get("/jobs/plan")
