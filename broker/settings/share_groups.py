@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
 from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, RATE_EXAMPLES, RATE_PATTERN, UNLIMITED
+from chronik._jobs.settings import KEY_ORDER as KEY_ORDER
 from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._jobs.settings import RETENTION_HOLD as RETENTION_HOLD
 from chronik._jobs.settings import TAKES_LETTERS as TAKES_LETTERS
 from chronik._jobs.settings import TOPIC_GROUP as TOPIC_GROUP
 
-KEY_ORDER = "share.key.order.enable"
 OFFSET_RESET = "share.auto.offset.reset"
 INDEX_PREFIX = "__letters."
 """No share group may have it; see `broker.shares.base.topics`."""

@@ -4,6 +4,8 @@ UNREAD_MS = 100 * 365 * 86_400_000
 """As its retention.ms, this marks a topic that keeps everything until a group reads it."""
 RETENTION_HOLD = "share.retention.hold.enable"
 """This setting of a group keeps retention from deleting its unfinished jobs."""
+KEY_ORDER = "share.key.order.enable"
+"""This setting of a group delivers the jobs of a key one at a time, in order."""
 TOPIC_GROUP = "share.group.id"
 """This setting of a topic makes its records jobs of a group that has not read it yet."""
 TAKES_LETTERS = "errors.deadletterqueue.group.enable"

@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from chronik._jobs.client.group_setup import COPIES_RECORD, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
 from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, UNREAD, request_topic
+from chronik._jobs.settings import KEY_ORDER
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
 from chronik._topics.limits import Limits, declare_limits
 
 log = logging.getLogger("chronik")
 
-_ORDER = "share.key.order.enable"
 _DELIVERIES_ALLOWED = 10
 """Brokers accept this limit by default. It binds handlers only until the upgrade to 0.6.0 is finalized."""
 _DEFAULTS = {
@@ -41,7 +41,7 @@ def create_topic(client: Client, name: str) -> None:
 def ensure_group(plan: GroupPlan, topic: str, client: Client) -> int:
     """Returns its limit of deliveries. It never takes away what another handler of the group may need. Raises ClientError."""
     group = GroupSetup(client, plan.name)
-    if not group.knows(_ORDER):
+    if not group.knows(KEY_ORDER):
         raise UnsupportedApiError("handlers need brokers of Chronik 0.5.0 or later")
     group.ensure_dead_letters()
     declare_limits(group, topic, plan.limits)
@@ -53,8 +53,8 @@ def ensure_group(plan: GroupPlan, topic: str, client: Client) -> int:
             raise
         changes[DELIVERY_LIMIT] = group.value(DELIVERY_LIMIT)
         group.apply(changes)
-    if not plan.is_ordered and group.value(_ORDER).lower() == "true":
-        command = group.command({_ORDER: "false"})
+    if not plan.is_ordered and group.value(KEY_ORDER).lower() == "true":
+        command = group.command({KEY_ORDER: "false"})
         log.warning("Group %s keeps the order of keys, also for a handler without ordered=True. To end that, run: %s", plan.name, command)
     return int(changes.get(DELIVERY_LIMIT, group.value(DELIVERY_LIMIT)))
 
@@ -62,7 +62,7 @@ def ensure_group(plan: GroupPlan, topic: str, client: Client) -> int:
 def _changes(group: GroupSetup, plan: GroupPlan) -> dict[str, str]:
     changes = group.differing(KEEPS_JOBS)
     if plan.is_ordered:
-        changes |= group.differing({_ORDER: "true"})
+        changes |= group.differing({KEY_ORDER: "true"})
     changes |= group.unset(_DEFAULTS | {DEAD_LETTER_TOPIC: group.dead_letters})
     limit = int(group.value(DELIVERY_LIMIT))
     wanted = min(plan.attempts or _DELIVERIES_ALLOWED, _DELIVERIES_ALLOWED)

@@ -11,7 +11,7 @@ from chronik._values.size import size_text
 from cli.ctl import complete
 from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, CommandError, Session, command, pairs, usage
 from cli.ctl.config import change_settings, warn_of_unknown
-from cli.ctl.consequences import Yes, confirm_losses
+from cli.ctl.consequences import Yes, confirm_consequences, confirm_losses
 from cli.ctl.output import counted, table
 
 if TYPE_CHECKING:
@@ -123,10 +123,13 @@ def alter(
     settings = pairs(config, "--config")
     if partitions is None and not settings and not unset:
         raise usage("nothing to change; use --partitions, --config or --unset")
+    from chronik._jobs.client.overtaking import overtaking_lines
     from chronik._kafka.client.administration import topics
 
     with session.kafka() as client:
         client.topic(name)
+        if partitions is not None:
+            confirm_consequences(session, overtaking_lines(client, name, partitions), f"Add partitions to {name}?", yes, always_asks=False)
         if unset:
             warn_of_unknown(client, "topic", name, unset)
         losses = change_settings(session, client, "topic", name, settings, unset or (), yes) if settings or unset else {}

@@ -118,6 +118,10 @@ def numbers(values: Iterable[int]) -> str:
 
 
 def warn_of(losses: JobLosses) -> None:
+    warn_each(loss_lines(losses))
+
+
+def warn_each(lines: list[str]) -> None:
     """Kafka's tools never ask, so their stand-ins only warn."""
-    for line in loss_lines(losses):
+    for line in lines:
         print(shown(f"warning: {line}", sys.stderr, ONE_LINE), file=sys.stderr)

@@ -7,12 +7,13 @@ import re
 from argparse import Namespace
 
 from chronik._jobs.client.losses import topic_losses
+from chronik._jobs.client.overtaking import overtaking_lines
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
-from cli.standins.options import Options, connect, numbers, pairs, warn_of
+from cli.standins.options import Options, connect, numbers, pairs, warn_each, warn_of
 
 
 def run(name: str, arguments: list[str]) -> None:
@@ -40,6 +41,7 @@ def run(name: str, arguments: list[str]) -> None:
             elif given.action == "describe":
                 _describe(client, topic, given)
             elif given.action == "alter":
+                warn_each(overtaking_lines(client, topic.name or "", given.partitions))
                 topics.add_partitions(client, topic.name or "", given.partitions)
             else:
                 warn_of(topic_losses(client, [topic.name or ""]))

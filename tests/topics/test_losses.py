@@ -66,6 +66,14 @@ async def test_deletions_count_before_they_ask(shop):
     assert counts(shop, "topic delete orders dlq.bill --yes") == (0, 0)
 
 
+@pytest.mark.parametrize("rule", ["share.key.order.enable=true", "share.key.latest.enable.declared=orders:true"])
+async def test_added_partitions_count_the_jobs_that_lose_their_order(shop, rule):
+    assert "warning" not in ctl(shop, "topic alter orders --partitions 2")
+    ctl(shop, f"config set group bill {rule}")
+    assert "warning" not in ctl(shop, "topic alter orders --partitions 2", code=Exit.FAILED)
+    assert "may overtake 3 unfinished jobs of group bill in orders" in ctl(shop, "topic alter orders --partitions 3")
+
+
 async def test_settings_that_expose_jobs_warn_a_script(shop):
     def exposed(kind, name, changes):
         with client_of(shop) as client:
