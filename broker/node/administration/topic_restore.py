@@ -10,7 +10,7 @@ from typing import Any
 from broker.backup.archive import Archive, Damaged, moment
 from broker.backup.restore.cluster.adapting import saved_settings
 from broker.backup.restore.topic.choosing import Found, SavedTopic, backup_at, has_predecessor, newest_with, topic_in
-from broker.backup.restore.topic.effects import report_of
+from broker.backup.restore.topic.effects import report_of, with_running_jobs
 from broker.backup.restore.topic.exposure import is_exposed
 from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, letters_of, read_queues
 from broker.backup.restore.topic.settings import Definition, define
@@ -145,10 +145,12 @@ class RestoreRequests:
         if dry_run:
             changes = await preview(present, saved, definition.configs, groups if is_finalized_now else [], self._member().positions)
             if keeping is None:
-                return {**answer, "changes": changes, **await self._count_jobs(found, saved, groups if name == topic else [], present)}
-            await read_backup(self._member(), partial(read_queues, found, groups))
-            changes, effects = await preview_keeping(changes, keeping, saved, groups, self._member().replaced)
-            return {**answer, "changes": changes, **report_of(effects)}
+                counts = await self._count_jobs(found, saved, groups if name == topic else [], present)
+            else:
+                await read_backup(self._member(), partial(read_queues, found, groups))
+                changes, effects = await preview_keeping(changes, keeping, saved, groups, self._member().replaced)
+                counts = report_of(effects)
+            return {**answer, "changes": changes, **await self._with_running_jobs(counts, present)}
 
         new = NewTopic(name, partitions, definition.replicas, configs={**definition.configs}, topic_id=self._base.random_id())
         positions = is_finalized_now and (bool(groups) or replace)
@@ -165,6 +167,22 @@ class RestoreRequests:
             return report_of(await replacement_effects(present, saved, groups, member.replaced, self._base.image()))
         except (KafkaError, Refused) as error:
             return {**report_of({}), "warnings": [f"this may repeat or drop jobs that could not be counted: {error}"]}
+
+    async def _with_running_jobs(self, counts: Json, present: TopicImage | None) -> Json:
+        """A call that runs during a replacement ends its job only in the replaced topic. No position shows that, because it has no locks."""
+        if present is None:
+            return counts
+        member = self._member()
+        partitions = [one.group_id for one in present.partitions]
+        try:
+            groups = (await member.replaced.positions(present, present.topic_id, final=False)).groups
+        except KafkaError:
+            return counts  # the other counts ask the same nodes, and report it
+        running = {}
+        for group in (one.name for one in groups if one.queue_topics and one.name != LETTERS):
+            reports = await member.shares.positions.read(group, partitions)
+            running[group] = sum(one.jobs.locked for one in reports.values() if one.jobs is not None)
+        return with_running_jobs(counts, present.name, running)
 
     async def _keeping(self, found: Found, saved: SavedTopic, span: range, definition: Definition) -> tuple[Keeping | None, list[str]]:
         """The plan for the later records, and its remarks."""

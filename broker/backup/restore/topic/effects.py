@@ -80,6 +80,14 @@ def report_of(effects: Effects) -> Mapping[str, Any]:
     }
 
 
+def with_running_jobs(report: Mapping[str, Any], topic: str, running: Mapping[str, int]) -> Mapping[str, Any]:
+    """Add the jobs that are `running` in the replaced topic, by group, to the result of `report_of`."""
+    counts = sorted((group, count) for group, count in running.items() if count)
+    advice = "to avoid that, first pause the group, and let its calls end"
+    warnings = [f"this repeats up to {_counted(count, 'running job')} of group {group} in {topic}; {advice}" for group, count in counts]
+    return {**report, "repeated_jobs": report["repeated_jobs"] + sum(running.values()), "warnings": [*report["warnings"], *warnings]}
+
+
 def _sentences(effects: Effects) -> Iterator[str]:
     repeats: Counter[tuple[str, str]] = Counter()
     drops: Counter[tuple[str, str]] = Counter()
