@@ -22,7 +22,7 @@ from broker.partition.api import CHUNKS_MAX, SLOW, Partition, ReadResult
 from broker.partition.kept import ALL_KEPT
 from broker.serving.api import ANY_SIZE, Api
 from broker.serving.fetch_session import FetchContext
-from broker.serving.gaps import OUT_OF_RANGE, must_tell
+from broker.serving.gaps import OUT_OF_RANGE, asks_for_gaps
 from broker.serving.nearest import nearest_reads
 from broker.serving.permissions import in_handler
 from broker.serving.services import BYTES_FREE, Services
@@ -310,7 +310,7 @@ class _PendingFetch:
             if partition is None:
                 done(_NOT_HERE)
                 continue
-            if asked.fetch_offset < partition.kept.deleted_end and must_tell(self._request.connection, partition, asked.fetch_offset):
+            if asked.fetch_offset < partition.kept.deleted_end and asks_for_gaps(self._request.client_id):
                 done(OUT_OF_RANGE)
                 continue
             limit = max(min(asked.max_bytes, self._budget), 0)

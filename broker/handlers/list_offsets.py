@@ -14,7 +14,7 @@ from functools import partial
 from broker.network.request import Request
 from broker.partition.api import Partition
 from broker.serving.api import PARTITIONS, Api, Split
-from broker.serving.gaps import note_seek, take_reset_offset
+from broker.serving.gaps import asks_for_gaps
 from broker.serving.permissions import Rule, each_topic
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
@@ -27,8 +27,6 @@ from chronik._kafka.protocol._generated.list_offsets import (
 )
 from chronik._kafka.security.acls import Operation
 
-LATEST = -1
-EARLIEST = -2
 LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6
 LOOKUPS_MAX = 8
@@ -109,29 +107,21 @@ class _Lookups:
             self._finish()
 
     def _done(self, lookup: _Lookup, error: ErrorCode, timestamp_ms: int, offset: int, leader_epoch: int) -> None:
-        answer, partition, asked, _ = lookup
+        answer, partition, _, _ = lookup
         early = error is ErrorCode.OFFSET_NOT_AVAILABLE and self._request.api_version < 5
         answer.error_code = ErrorCode.LEADER_NOT_AVAILABLE if early else error
         if not error:
             answer.timestamp = timestamp_ms
             answer.offset = offset
             answer.leader_epoch = leader_epoch
-            self._mind_gaps(answer, partition, asked)
+            if 0 <= offset < partition.kept.deleted_end and asks_for_gaps(self._request.client_id):
+                answer.offset = partition.intact_offset  # its fetches below that are refused
+                answer.leader_epoch = -1
         self._running -= 1
         try:
             self.start()
         except Exception as unexpected:  # noqa: BLE001 - logged by `fail`, which responds
             self._request.fail(unexpected)
-
-    def _mind_gaps(self, answer: ListOffsetsPartitionResponse, partition: Partition, asked: int) -> None:
-        connection = self._request.connection
-        if asked >= 0:
-            note_seek(connection, partition, answer.offset)
-        elif asked in (EARLIEST, LATEST) and connection.gap_notices:
-            reset_offset = take_reset_offset(connection, partition)
-            if reset_offset is not None:
-                answer.offset = reset_offset
-                answer.leader_epoch = -1
 
 
 API = Api(

@@ -26,7 +26,7 @@ from broker.network.outbox import PIECE_BYTES, Outbox
 from broker.network.partial_frame import PartialFrame
 from broker.network.pressure import Pressure
 from broker.network.read_ahead import ReadAhead
-from broker.network.request import GapNotice, Request
+from broker.network.request import Request
 from broker.network.stats import NetworkStats
 from broker.network.turns import AROUND_NS, TURN_SHARE_NS, CpuMeter, Share, Turns
 from broker.security.acls import Rights
@@ -105,7 +105,6 @@ class Connection(asyncio.BufferedProtocol):
         "charge_time",
         "dispatch",
         "frame_limit_bytes",
-        "gap_notices",
         "held_bytes",
         "in_flight_bytes",
         "local_host",
@@ -152,7 +151,6 @@ class Connection(asyncio.BufferedProtocol):
         self.frame_limit_bytes = listener.limits.frame_bytes
         self.software = ("", "")
         self.redirected: dict[bytes, int] | None = None
-        self.gap_notices: dict[bytes, GapNotice] = {}
         self.peer = "?"
         self.local_host = ""
         self.local_port = 0

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from broker.config import ListenerConfig
 from broker.network.stats import ApiStats
@@ -36,15 +36,6 @@ Handler = Callable[["Request"], "Coroutine[Any, Any, None] | None"]
 ErrorBody = Callable[[int, int], "bytes | None"]
 
 
-class GapNotice(NamedTuple):
-    """Records what a consumer knows of the gaps in one partition."""
-
-    intact_offset: int
-    """It knows of those below this offset."""
-    reset_offset: int | None
-    """It was told at this offset, and has neither asked for another nor fetched since."""
-
-
 class ClientConnection(Protocol):
     """The connection that a request came on. `broker.network.connection.Connection` implements it."""
 
@@ -57,8 +48,6 @@ class ClientConnection(Protocol):
     """The client has asked for each response as soon as it is ready, in ApiVersions."""
     redirected: dict[bytes, int] | None
     """By group id, when the client came back after it was sent to a follower; 0 until then. Only `broker.serving.nearest` uses it."""
-    gap_notices: dict[bytes, GapNotice]
-    """By group id. Only `broker.serving.gaps` uses it."""
     via: ListenerConfig
     """The listener that it came through."""
     received_ns: int

@@ -108,9 +108,6 @@ class Partition(Protocol):
     @property
     def leader_epoch(self) -> int: ...
 
-    def leadership(self) -> tuple[bool, bool]:
-        """Return (this replica leads or is about to, it may respond without asking others)."""
-
     def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None]) -> None:
         """Append the batches of one Produce request. `records` must be writable and belongs to the partition from now on.
 

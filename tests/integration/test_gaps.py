@@ -7,6 +7,7 @@ from kafka import TopicPartition as PythonPartition
 from kafka.errors import OffsetOutOfRangeError
 
 import chronik
+from tests.conditions import WAIT_S
 from tests.integration.buckets import GROUPS, OFTEN
 from tests.integration.commands import ctl
 from tests.integration.support import producer_of
@@ -16,6 +17,7 @@ from tests.processes import ProcessCluster, wait_until
 
 pytestmark = pytest.mark.slow
 LAST = 303
+ASKING = "billing-chronik-report-gaps"
 
 
 @pytest.fixture(scope="module")
@@ -34,11 +36,13 @@ def thinned(tmp_path_factory):
         yield cluster
 
 
-def by_librdkafka(cluster, offset, reset):
-    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "plain", "enable.auto.commit": False, "auto.offset.reset": reset})
+def by_librdkafka(cluster, offset, reset, client_id):
+    settings = {"group.id": "plain", "client.id": client_id, "enable.auto.commit": False, "auto.offset.reset": reset}
+    consumer = Consumer({"bootstrap.servers": cluster.bootstrap, **settings})
     found = []
 
     def has_ended():
+        assert consumer.get_watermark_offsets(TopicPartition("jobs", 0), WAIT_S)[1] == LAST + 1
         message = consumer.poll(0.2)
         if message is not None:
             is_told = message.error() and message.error().code() == KafkaError._AUTO_OFFSET_RESET
@@ -53,8 +57,8 @@ def by_librdkafka(cluster, offset, reset):
     return found
 
 
-def by_kafka_python(cluster, offset, reset):
-    consumer = KafkaConsumer(bootstrap_servers=cluster.bootstrap, auto_offset_reset="none" if reset == "error" else reset)
+def by_kafka_python(cluster, offset, reset, client_id):
+    consumer = KafkaConsumer(bootstrap_servers=cluster.bootstrap, client_id=client_id, auto_offset_reset="none" if reset == "error" else reset)
     found = []
 
     def has_ended():
@@ -74,10 +78,15 @@ def by_kafka_python(cluster, offset, reset):
 
 
 @pytest.mark.parametrize("consume", [by_librdkafka, by_kafka_python])
-def test_only_a_consumer_without_a_reset_stops_at_a_gap(thinned, consume):
-    assert consume(thinned, 50, "error") == ["gap"]
-    assert consume(thinned, 50, "earliest") == consume(thinned, 50, "latest") == [101, 202, LAST]
-    assert consume(thinned, 0, "error") == [0, 101, 202, LAST]
+@pytest.mark.parametrize("reset", ["error", "earliest", "latest"])
+def test_an_ordinary_consumer_gets_all_records_that_are_left(thinned, consume, reset):
+    assert consume(thinned, 50, reset, "billing") == [101, 202, LAST]
+
+
+@pytest.mark.parametrize("consume", [by_librdkafka, by_kafka_python])
+def test_a_consumer_that_asks_is_told_of_a_gap(thinned, consume):
+    assert consume(thinned, 50, "error", ASKING) == ["gap"]
+    assert consume(thinned, 50, "earliest", ASKING) == consume(thinned, LAST, "error", ASKING) == [LAST]
 
 
 def test_read_topic_names_the_gap_unless_it_begins_at_the_start(thinned):

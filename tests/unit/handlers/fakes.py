@@ -79,9 +79,6 @@ class FakePartition:
     def intact_offset(self) -> int:
         return max(self.log_start_offset, self.kept.deleted_end)
 
-    def leadership(self) -> tuple[bool, bool]:
-        return self.leads, self.leads
-
     @property
     def last_stable_offset(self) -> int:
         return self.high_watermark

@@ -1,5 +1,7 @@
 """What Fetch and ListOffsets tell a consumer of the gaps in a thinned partition. Offsets 1 to 3 and 5 to 7 are deleted."""
 
+from functools import partial
+
 import pytest
 
 from broker.partition.kept import Kept
@@ -8,6 +10,7 @@ from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchReques
 from chronik._kafka.protocol._generated.list_offsets import ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic
 
 EARLIEST, LATEST = -2, -1
+ASKING = b"billing-chronik-report-gaps"
 
 
 @pytest.fixture(autouse=True)
@@ -19,9 +22,10 @@ def partition(world):
     return found
 
 
-def connect(world, software="librdkafka"):
+def connect(world, client_id):
     client = world.client()
-    client.connection.software = software, "2.16.0"
+    client.frame = partial(client.frame, client_id=client_id)
+    client.connection.software = "librdkafka", "2.16.0"
     return client
 
 
@@ -37,31 +41,12 @@ def listed(client, timestamp, **more):
 
 
 @pytest.mark.parametrize("offset", range(10))
-def test_a_consumer_that_would_pass_a_gap_is_told_once(world, offset):
-    client = connect(world)
-    assert [is_told(client, offset), is_told(client, offset)] == [0 < offset < 8, False]
-    assert listed(client, LATEST).offset == 12
-
-
-@pytest.mark.parametrize(("reset", "true_offset"), [(EARLIEST, 0), (LATEST, 12)])
-def test_its_reset_leaves_it_where_it_is(world, reset, true_offset):
-    client = connect(world)
-    assert is_told(client, 2)
-    assert listed(connect(world), reset).offset == true_offset
-    assert [listed(client, reset).offset, listed(client, reset).offset] == [2, true_offset]
-    assert not any(is_told(client, offset) for offset in (2, 5, 8))
-
-
-def test_a_consumer_that_begins_at_the_start_is_told_only_of_later_thinning(world, partition):
-    client = connect(world)
-    assert not any(is_told(client, offset) for offset in (0, 1, 5, 8))
-    partition.kept = Kept.of(2, 10, [0, 1, 4, 5])
-    assert is_told(client, 8)
-
-
-@pytest.mark.parametrize("software", ["", "sarama", "kgo", "chronik"])
-def test_other_clients_pass_gaps(world, software):
-    assert not is_told(connect(world, software), 2)
+@pytest.mark.parametrize(("client_id", "start"), [(b"billing", 0), (None, 0), (ASKING, 8)])
+def test_the_log_begins_after_the_gaps_only_for_a_consumer_that_asks(world, client_id, start, offset):
+    client = connect(world, client_id)
+    for _ in range(2):
+        assert is_told(client, offset) == (offset < start)
+        assert [listed(client, which).offset for which in (LATEST, EARLIEST)] == [12, start]
 
 
 def test_the_intact_offset_is_only_for_those_who_ask(world):
