@@ -1,6 +1,7 @@
 """Deletes the share groups that nobody uses and that hold nothing: after `offsets.retention.minutes`, or earlier if a new group needs their place.
 
 The coordinator decides, because only it knows the members. A group that holds retention never expires.
+One with due jobs only gives way to a new group: on a topic that gets records, every forgotten group has some.
 """
 
 from __future__ import annotations
@@ -111,7 +112,7 @@ class GroupExpiry:
 
     async def _serve_expire(self, question: tuple[str, int]) -> bool:
         name, used_ms = question
-        return await self._maybe_delete(name, used_ms, "a new group needs its place in a partition")
+        return await self._maybe_delete(name, used_ms, "a new group needs its place in a partition", drops_due_jobs=True)
 
     async def _check_all(self, passed_ms: int) -> None:
         machines = self._cluster.coordinators.leading()
@@ -131,9 +132,9 @@ class GroupExpiry:
         if not group.used_ms or (is_due and self._is_kept(group)):
             await self._cluster.run(group.group_id, ShareGroup.note_use)
         elif unused_ms >= config.retention_ms:
-            await self._maybe_delete(group.group_id, group.used_ms, "it has had no member for offsets.retention.minutes")
+            await self._maybe_delete(group.group_id, group.used_ms, "it has had no member for offsets.retention.minutes", drops_due_jobs=False)
 
-    async def _maybe_delete(self, name: str, used_ms: int, reason: str) -> bool:
+    async def _maybe_delete(self, name: str, used_ms: int, reason: str, drops_due_jobs: bool) -> bool:
         """Delete a group that was last used at this time, unless it holds something."""
 
         def check_expired(current: ShareGroup) -> None:
@@ -143,7 +144,8 @@ class GroupExpiry:
 
         await self._cluster.sync_metadata()  # it may just have got a hold
         group = self._cluster.find_group(name)
-        if group is None or await self._has_pending_jobs(group):
+        due = None if group is None else await self._count_due_jobs(group)
+        if due is None or (due and not drops_due_jobs):
             return False
         try:
             await self._administration.delete_group(name, check_expired)
@@ -151,7 +153,7 @@ class GroupExpiry:
             if error.code != ErrorCode.NON_EMPTY_GROUP:
                 raise
             return False
-        log.info("share group %r has expired, because %s", name, reason)
+        log.log(logging.WARNING if due else logging.INFO, "share group %r has expired with %d unfinished jobs, because %s", name, due, reason)
         return True
 
     def _is_kept(self, group: ShareGroup) -> bool:
@@ -161,11 +163,13 @@ class GroupExpiry:
             return True
         return any(settings.pauses(topic.name) or topic.origin is not None for topic in group.existing_topics())
 
-    async def _has_pending_jobs(self, group: ShareGroup) -> bool:
-        """Return whether it has jobs that wait for their time or for an operator, or whether that is unknown. Due jobs only lack a member."""
+    async def _count_due_jobs(self, group: ShareGroup) -> int | None:
+        """Return how many jobs only lack a member. It is None if others wait for their time or for an operator, or if that is unknown."""
         partitions = [partition.group_id for topic in group.existing_topics() for partition in topic.partitions]
+        due = 0
         for position in (await self._positions.read(group.group_id, partitions)).values():
             jobs = position.jobs
             if jobs is None or jobs.delayed or jobs.dying or jobs.locked:
-                return True
-        return await self._count_letters(group.group_id) > 0
+                return None
+            due += jobs.unfinished
+        return None if await self._count_letters(group.group_id) else due

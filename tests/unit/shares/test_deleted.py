@@ -207,7 +207,6 @@ def test_dying_jobs_of_an_overfull_node_are_named_as_the_obstacle():
 
 def test_an_unused_group_expires_in_time_through_restarts():
     bench = Bench(broker=EXPIRING)
-    bench.produce(2)
     visit(bench, "g")
     bench.wait(40_000)
     bench.restart()
@@ -231,6 +230,15 @@ def test_a_group_that_holds_something_does_not_expire(kept_for):
         if kept_for == "member":
             bench.beat("a")
     assert groups(bench) == {"g"} and "g" in bench.partition().shares.groups
+
+
+@pytest.mark.parametrize("delay_ms", [0, 90_000])
+def test_a_group_that_comes_back_late_gets_the_jobs_that_were_due_meanwhile(delay_ms):
+    bench = Bench(broker=EXPIRING)
+    visit(bench, "g")
+    bench.produce(1, {0: later(bench, delay_ms)})
+    bench.wait(150_000)
+    assert groups(bench) == {"g"} and visit(bench, "g") == (0, [0])
 
 
 def test_a_group_has_time_after_its_hold_ends():
@@ -270,10 +278,11 @@ def test_a_new_group_gets_the_place_of_the_longest_unused_as_in_a_plain_model(se
         assert set(bench.partition().shares.groups) == set(placed)
 
 
-def test_a_group_that_has_just_left_keeps_its_place_for_a_while(monkeypatch):
+def test_a_group_that_has_just_left_keeps_its_place_for_a_while(monkeypatch, caplog):
     monkeypatch.setattr("broker.shares.delivery.partition_queues.GROUPS_MAX", 1)
     bench = Bench()
-    bench.produce()
     visit(bench, "old")
+    bench.produce()
     assert visit(bench, "g") == (0, []) and set(bench.partition().shares.groups) == {"old"}
     assert visit(bench, "g", 2 * UNUSED_MS_MIN) == (0, [0]) and groups(bench) == {"g"}
+    bench.until(lambda: "'old' has expired with 1 unfinished jobs" in caplog.text)
