@@ -21,8 +21,8 @@ SETTINGS = replace(SMALL, reserve_bytes=RESERVE)
 class Disk:
     """A store on a disk with `free_bytes` of space."""
 
-    def __init__(self, free_bytes: int, settings: WalSettings = SETTINGS) -> None:
-        self.fs = MemoryFileSystem(Random(1))
+    def __init__(self, free_bytes: int, settings: WalSettings = SETTINGS, fs: MemoryFileSystem | None = None) -> None:
+        self.fs = fs or MemoryFileSystem(Random(1))
         self.fs.mkdir("/")
         self.fs.faults.free_bytes = free_bytes
         self.store = open_store(self.fs, settings)

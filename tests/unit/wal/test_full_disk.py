@@ -11,7 +11,10 @@ from chronik._base.errors import DiskFullError, WalError
 from cli.exits import Exit, explain
 from tests.memory_filesystem import Keep as Keeping
 from tests.memory_filesystem import MemoryFileSystem
+from tests.simulation.files import count_changes
 from tests.unit.wal.helpers import SMALL, add, open_store, payloads
+from tests.unit.wal.power_cuts import moments
+from tests.unit.wal.segments import Change, rewrite
 from tests.unit.wal.small_disk import RESERVE, SETTINGS, Disk
 from wal.api import AppliedState
 from wal.entry import Buffer, group_id
@@ -97,6 +100,11 @@ def filled(settings: WalSettings) -> Disk:
     return disk
 
 
+class Thinning(Change):
+    def may_use_reserve(self) -> bool:
+        return True
+
+
 def test_the_active_file_of_a_full_disk_is_sealed_with_one_entry() -> None:
     disk = filled(ONE_SEGMENT)
     disk.fs.faults.free_bytes = RESERVE // 2
@@ -109,6 +117,36 @@ def test_the_active_file_of_a_full_disk_is_sealed_with_one_entry() -> None:
     disk.fs.faults.free_bytes = 1 << 20
     disk.restart()
     assert payloads(disk.log) == before
+
+
+@pytest.mark.parametrize("keep", ["none", "random", "all"])
+def test_a_power_cut_while_a_full_disk_is_sealed_and_thinned_loses_no_entry(keep: Keeping) -> None:
+    def fill(fs: MemoryFileSystem) -> Disk:
+        disk = Disk(300 << 10, ONE_SEGMENT, fs)
+        disk.fill()
+        add(disk.log, 5, 1000)
+        disk.work()
+        fs.faults.free_bytes = RESERVE // 2
+        return disk
+
+    def seal_and_thin(fs: MemoryFileSystem) -> None:
+        disk = fill(fs)
+        disk.log.sealed.seal_active()
+        disk.work(2)
+        assert rewrite(disk.log, 1, sealed + 1, Thinning())
+        disk.work()
+
+    first = count_changes(fill)
+    log = fill(MemoryFileSystem(Random(1))).log
+    sealed, before = log.durable.segments.written_index, payloads(log)
+    thinned = set()
+    for fuse, fs, _ in moments(seal_and_thin, first=first):
+        fs.crash(Random(fuse), keep)
+        again = open_store(fs, ONE_SEGMENT).groups[log.group_id]
+        assert isinstance(again, GroupLog) and not again.quarantined
+        assert payloads(again) in (before, [b""] * sealed + before[sealed:])
+        thinned.add(payloads(again) != before)
+    assert thinned == {False, True}
 
 
 def test_deleted_records_that_are_in_no_segment_are_never_written() -> None:
