@@ -19,6 +19,8 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
+from chronik._base.place import advice_for
+
 _BACKPORT = "django_tasks"
 
 
@@ -28,7 +30,8 @@ def _chosen() -> ModuleType:
         return import_module("django.tasks")
     backport = import_module(_BACKPORT) if find_spec(_BACKPORT) else None
     if backport is None or tuple(map(int, backport.__version__.split(".")[:2])) < (0, 12):
-        raise ImproperlyConfigured("chronik.django needs the tasks of Django 6, or their backport; run: pip install 'django-tasks>=0.12'")
+        advice = advice_for(machine="run: pip install 'django-tasks>=0.12'", container="add django-tasks>=0.12 to the image")
+        raise ImproperlyConfigured(f"chronik.django needs the tasks of Django 6, or their backport; {advice}")
     return backport
 
 

@@ -34,7 +34,7 @@ class Scene:
         self.holdings.prefetch = PREFETCH
         self.holdings.topics = frozenset(["jobs"])
         self._channel = SimpleNamespace(is_ready=True, error=None, responses=deque(), send=self._send)
-        membership = Mock(changes=0, due_s=inf, leaders={SOURCE: SimpleNamespace(node=1)}, readable={SOURCE.topic_id})
+        membership = Mock(changes=0, due_s=inf, leaders={SOURCE: SimpleNamespace(node=1)}, readable={SOURCE.topic_id}, replaced=set())
         monkeypatch.setattr(share_pump, "ShareMembership", lambda *_: membership)
         for module in (share_pump, share_session):
             monkeypatch.setattr(module, "monotonic", lambda: self.now_s)
