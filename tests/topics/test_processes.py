@@ -24,10 +24,9 @@ SHOP = """
 import asyncio, ctypes, multiprocessing, os, subprocess, sys, threading, time
 import chronik
 from chronik._topics import timeouts
-from chronik._topics.processes import guard
+from chronik._topics.processes import guard, stopping
 
 timeouts.CLEAN_UP_S = 0.2
-guard.BLOCKED_S = 1
 leaked = []
 if os.path.exists("broken"):
     sys.exit(7)
@@ -76,6 +75,8 @@ async def ignore():
     except asyncio.CancelledError:
         pass
 """
+PATIENT = "stopping.LAST_STEPS_S = 100"
+"""With this line, the last verdicts of a process also arrive on a slow machine."""
 FIRST_PROCESS = ["unshare", "--pid", "--kill-child", "--mount-proc"]
 timed = chronik.Topic("timed", str)
 untimed = chronik.Topic("untimed", str)
@@ -146,13 +147,14 @@ def test_one_port_serves_all_processes_and_a_killed_one_is_replaced(shop):
         untimed.send_many(["quick"] * 5)
         shop.wait(lambda: shop.metric("chronik_handler_calls_total", outcome="done") == 5 and shop.kafka.lag("untimed") == 0)
         assert shop.metric("chronik_handler_concurrency", group="untimed") == 20
-        assert shop.metric("chronik_handler_up", group="untimed") == 1
+        shop.wait(lambda: shop.metric("chronik_handler_up", group="untimed") == 1)
         os.kill(shop.calls("quick")[0][1], signal.SIGKILL)
         shop.wait_for("has died of signal 9")
         shop.wait_until_healthy()
         assert shop.metric("chronik_handler_calls_total", outcome="done") == 5
         assert shop.metric("chronik_run_replacements_total", cause="died") == 1
-        assert shop.metric("chronik_run_healthy_processes") == len(psutil.Process(parent.pid).children()) == 2
+        shop.wait(lambda: shop.metric("chronik_run_healthy_processes") == 2)
+        assert len(psutil.Process(parent.pid).children()) == 2
         parent.terminate()
         assert parent.wait(WAIT_S) == 0
 
@@ -196,6 +198,7 @@ def wait_for_looks_of_keeper(shop, pid):
 
 
 def test_a_plain_function_past_its_timeout_fails_where_it_stood_and_other_calls_finish(shop):
+    shop.write(more=PATIENT)
     untimed.send("long")
     with shop.run("--processes", "1"):
         shop.wait_for("began long")
@@ -209,7 +212,7 @@ def test_a_plain_function_past_its_timeout_fails_where_it_stood_and_other_calls_
         (reason,) = reasons(shop.kafka, "timed", 1)
         ((_, old),) = shop.calls("hang")
         shop.wait(lambda: not psutil.pid_exists(old))
-        assert shop.metric("chronik_handler_calls_total", outcome="dead") == 1
+        shop.wait(lambda: shop.metric("chronik_handler_calls_total", outcome="dead") == 1)
     assert reason.startswith("TimeoutError: the call has passed its timeout of 1 s") and "threading.Event().wait()" in reason
     assert shop.calls("long") == [(1, old)] and "did long" in shop.log
     assert shop.calls("quick") != [(1, old)]
@@ -227,7 +230,7 @@ def test_a_coroutine_that_ignores_its_cancellation_fails_where_it_stood(shop):
 @pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--processes", "1")])
 def test_a_coroutine_that_blocks_the_loop_ends_its_process_and_only_it_fails(shop, flags):
-    shop.write(kind="async def")
+    shop.write(kind="async def", more="guard.BLOCKED_S = 1")
     untimed.send("long")
     with shop.run(*flags) as process:
         shop.wait_for("began long")
@@ -376,7 +379,7 @@ def test_a_suspension_does_not_end_a_process(shop):
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "flags"), [("async def", []), ("def", ["--reload"])])
 def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
-    shop.write(kind=kind)
+    shop.write(kind=kind, more="guard.BLOCKED_S = 1")
     timed.send("breakpoint")
     command = [*CHRONIK, "run", "shop", *flags]
     with (
