@@ -33,7 +33,7 @@ from chronik._topics.processes.parent import maybe_supervise
 from chronik._topics.processes.rules import EXIT_S, FAILED, LOG_FORMAT, USAGE, stop_signals
 from chronik._topics.processes.stopping import Stop
 from chronik._topics.processes.supervised import Supervised
-from chronik._topics.running import WATCH_S, Running, working
+from chronik._topics.running import WATCH_S, wait_for_failure, working
 from chronik._topics.schedules.workers import worker_for
 from chronik._topics.worker import Worker
 
@@ -180,7 +180,7 @@ class _Service:
             self._supervised.notice_start()
 
     async def _wait_for_end(self, watched: list[asyncio.Future[Any]]) -> None:
-        watch = asyncio.create_task(Running(self._workers).wait())
+        watch = asyncio.create_task(wait_for_failure(self._workers, has_parent=self._supervised is not None))
         watched = [*watched, watch]
         while not self._stop.is_requested and not any(one.done() for one in watched):
             await asyncio.wait(watched, timeout=WATCH_S, return_when=asyncio.FIRST_COMPLETED)

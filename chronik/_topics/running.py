@@ -37,7 +37,7 @@ class Running:
         """
         now_s = monotonic()
         stuck = next(filter(None, (worker.timeouts.problem(now_s) for worker in self._workers)), None)
-        return stuck or self._first(lambda errors: errors.lasting(now_s))
+        return stuck or _first_problem(self._workers, lambda errors: errors.lasting(now_s))
 
     async def wait(self) -> NoReturn:
         """Wait for as long as the handlers can work, also through outages.
@@ -46,21 +46,27 @@ class Running:
             TopicError: the cluster has refused a handler for ten seconds, for example because it lacks a right. Or stuck calls have taken all
                 places of a handler.
         """
-        while True:
-            problem = self._first(lambda errors: errors.final(monotonic()))
-            if problem is not None:
-                raise TopicError(problem)
-            for worker in self._workers:
-                if worker.is_blocked:
-                    raise TopicError(f"stuck calls have taken all places: {worker.timeouts.problem(monotonic())}")
-            await asyncio.sleep(WATCH_S)
+        await wait_for_failure(self._workers, has_parent=False)
 
-    def _first(self, error_of: Callable[[Backoff], Exception | None]) -> str | None:
-        for worker in self._workers:
-            error = next(filter(None, (part.crash or error_of(part.errors) for part in worker.parts)), None)
-            if error is not None:
-                return f"{worker.handler.name} cannot work: {explained(error)}"
-        return None
+
+async def wait_for_failure(workers: Sequence[Worker], has_parent: bool) -> NoReturn:
+    """See `Running.wait`. Under a parent, stuck calls are no failure: the process retires."""
+    while True:
+        problem = _first_problem(workers, lambda errors: errors.final(monotonic()))
+        if problem is not None:
+            raise TopicError(problem)
+        for worker in workers:
+            if worker.is_blocked and not has_parent:
+                raise TopicError(f"stuck calls have taken all places: {worker.timeouts.problem(monotonic())}")
+        await asyncio.sleep(WATCH_S)
+
+
+def _first_problem(workers: Sequence[Worker], error_of: Callable[[Backoff], Exception | None]) -> str | None:
+    for worker in workers:
+        error = next(filter(None, (part.crash or error_of(part.errors) for part in worker.parts)), None)
+        if error is not None:
+            return f"{worker.handler.name} cannot work: {explained(error)}"
+    return None
 
 
 @asynccontextmanager

@@ -219,6 +219,18 @@ def test_a_plain_function_past_its_timeout_fails_where_it_stood_and_other_calls_
 
 
 @pytest.mark.slow
+def test_a_process_whose_places_are_all_stuck_retires_and_does_not_die(shop):
+    shop.write(more=PATIENT)
+    timed.send("hang")
+    with shop.run("--processes", "1", "--concurrency", "1"):
+        (reason,) = reasons(shop.kafka, "timed", 1)
+        shop.wait_for("Started process", 2)
+        assert shop.metric("chronik_run_replacements_total", cause="died") == 0
+        assert shop.metric("chronik_run_replacements_total", cause="retired") == 1
+    assert reason.startswith("TimeoutError")
+
+
+@pytest.mark.slow
 def test_a_coroutine_that_ignores_its_cancellation_fails_where_it_stood(shop):
     shop.write(kind="async def", deaf="while True: await ignore()", more=IGNORE)
     timed.send("hang")
