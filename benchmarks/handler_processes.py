@@ -102,7 +102,7 @@ def scaling(cluster: Cluster, rounds: int, seconds: float) -> None:
 
 def parent(cluster: Cluster, seconds: int) -> None:
     with running(cluster, 4) as command:
-        watched = {"parent": command.process, "keeper": command.process.children()[0].children()[0]}
+        watched = {"parent": command.process, "keeper": keeper_of(command.process.children()[0].pid)}
         before_s = {name: sum(one.cpu_times()[:2]) for name, one in watched.items()}
         began_s = time.perf_counter()
         for _ in range(seconds):
@@ -112,6 +112,11 @@ def parent(cluster: Cluster, seconds: int) -> None:
         for name, one in watched.items():
             share = (sum(one.cpu_times()[:2]) - before_s[name]) / (time.perf_counter() - began_s)
             print(f"{name}: {one.memory_info().rss / 1e6:.1f} MB, {100 * share:.2f} % of a core", flush=True)
+
+
+def keeper_of(pid: int) -> psutil.Process:
+    """Find the keeper of a worker process by its command line, because it is no child."""
+    return next(one for one in psutil.process_iter(["cmdline"]) if f"keeper.py {pid} " in " ".join(one.info["cmdline"] or ()))
 
 
 def main() -> None:

@@ -15,13 +15,14 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import chronik
+from benchmarks.handler_processes import keeper_of
 from benchmarks.ports import free_ports
 from chronik._topics.processes.keeper import GRACE_S
 from tests.conditions import WAIT_S
 from tests.topics.support import CHRONIK, environment, processes_in, reasons, started, wait_for_text
 
 SHOP = """
-import asyncio, ctypes, multiprocessing, os, subprocess, sys, threading, time
+import asyncio, contextlib, ctypes, multiprocessing, os, subprocess, sys, threading, time
 import chronik
 from chronik._topics import timeouts
 from chronik._topics.processes import guard, stopping
@@ -47,6 +48,11 @@ def act(job):
         leaked.append(b"x" * 200_000_000)
     if job == "breakpoint":
         breakpoint()
+    if job == "reap":
+        subprocess.Popen(["true"])
+        with contextlib.suppress(ChildProcessError):
+            while True:
+                os.wait()
     if job == "children":
         fork = multiprocessing.get_context("fork").Process(target=time.sleep, args=(3600,))
         fork.start()
@@ -190,9 +196,20 @@ def test_no_child_outlives_the_command_or_keeps_its_port(shop, flags, number):
         socket.create_server(("127.0.0.1", shop.port)).close()
 
 
+@pytest.mark.slow
+def test_a_handler_can_wait_for_all_its_children_and_the_loss_of_the_keeper_is_logged(shop):
+    untimed.send("reap")
+    with shop.run() as process:
+        shop.wait_for("did reap")
+        keeper_of(process.pid).kill()
+        shop.wait_for("nothing ends a call that freezes it")
+        untimed.send("quick")
+        shop.wait_for("did quick")
+
+
 def wait_for_looks_of_keeper(shop, pid):
     """It waits for its pipe once for each beat."""
-    (keeper,) = [one for one in psutil.Process(pid).children() if "keeper.py" in " ".join(one.cmdline())]
+    keeper = keeper_of(pid)
     before = keeper.num_ctx_switches().voluntary
     shop.wait(lambda: keeper.num_ctx_switches().voluntary >= before + 3)
 

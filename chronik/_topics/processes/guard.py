@@ -71,10 +71,12 @@ class Guard:
         finally:
             self._loop_watch = None
 
-    def tell(self, **facts: object) -> None:
-        """Write to the keeper, which gets it even if this process dies at once."""
+    def tell(self, **facts: object) -> bool:
+        """Write to the keeper, which gets it even if this process dies at once. Returns whether it is there."""
         with self._writing, suppress(OSError, ValueError):  # somebody has killed it, or this is a fork
             self._pipe.write(f"\n{json.dumps(facts)}\n".encode())
+            return True
+        return False
 
     def abandon(self) -> None:
         """The end of the pipe tells the keeper that this process has ended, so a fork must not keep it open."""
@@ -89,8 +91,7 @@ class Guard:
     def _keep_beating(self) -> None:
         """A beat needs the GIL. A process that sends none for another reason is exempt."""
         try:
-            while self._keeper.poll() is None:
-                self.tell(is_exempt="pydevd" in sys.modules)  # that debugger pauses all threads
+            while self.tell(is_exempt="pydevd" in sys.modules):  # that debugger pauses all threads
                 self._maybe_end_blocked_loop()
                 time.sleep(BEAT_S)
         finally:
@@ -157,7 +158,10 @@ def _start_keeper(link: Link | None) -> tuple[_processes.Process, mmap.mmap]:
             if link is not None:
                 options["stdout"] = link.connection.fileno()
         arguments = map(str, [os.getpid(), file.fileno(), int(link is not None)])
-        return _processes.start([sys.executable, "-I", "-S", keeper.__file__, *arguments], apart=True, **options), flags
+        process = _processes.start([sys.executable, "-I", "-S", keeper.__file__, *arguments], apart=True, **options)
+    if sys.platform != "win32":
+        process.wait()  # it goes on in a fork, which is no child of this process
+    return process, flags
 
 
 def _file_in_memory() -> IO[bytes]:

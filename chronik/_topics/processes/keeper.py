@@ -109,7 +109,7 @@ class Keeper:
 
     def _look_for_children(self) -> None:
         children = descendants(self._pid)
-        if os.getppid() == self._pid:  # otherwise it has just ended, and they have another parent
+        if children != self._facts["children"] and not _has_ended(self._pid):  # then they have another parent
             self._facts["children"] = children
 
     def _limit_s(self) -> float:
@@ -171,12 +171,21 @@ def _process_table() -> dict[int, list[int]]:
 
 def _is_stopped(pid: int) -> bool:
     """Whether SIGSTOP, Ctrl-Z or a debugger has stopped it."""
+    return _state_of(pid) == b"T"
+
+
+def _has_ended(pid: int) -> bool:
+    return _state_of(pid) in (b"", b"X", b"Z")
+
+
+def _state_of(pid: int) -> bytes:
+    """Return the letter that `ps` shows, or nothing."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as status:
             state = status.read().rpartition(b")")[2]
     except OSError:
         state = _ask_ps("-o", "stat=", "-p", str(pid))
-    return state.strip().upper().startswith(b"T")
+    return state.strip()[:1].upper()
 
 
 def _ask_ps(*arguments: str) -> bytes:
@@ -209,6 +218,8 @@ def _read_pipe(lines: SimpleQueue[str]) -> None:
 def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):  # systemd signals all processes of a service
         signal.signal(number, signal.SIG_IGN)
+    if sys.platform != "win32" and os.fork():  # an application may wait for all its children, or kill them
+        os._exit(0)
     pid, descriptor, has_parent = map(int, sys.argv[1:])
     keeper = Keeper(pid, bool(has_parent), map_flags(pid, descriptor))
     lines: SimpleQueue[str] = SimpleQueue()
