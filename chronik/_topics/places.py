@@ -59,11 +59,17 @@ class Places:
     def __init__(self, limit: int | None = None) -> None:
         self.limit = sys.maxsize if limit is None else limit
         self.takers: list[Taker] = []
+        self.closed_until_s = -inf
+        """It hands out no place before this time, because a call runs alone."""
         self._line: dict[Taker, _Turn] = {}
 
     @property
     def free(self) -> int:
         return self.limit - sum(taker.busy for taker in self.takers)
+
+    @property
+    def taken(self) -> int:
+        return self.limit - self.free
 
     @property
     def are_all_stuck(self) -> bool:
@@ -87,6 +93,8 @@ class Places:
 
     def hand_out(self, now_s: float) -> float:
         """Let the takers in the line begin jobs. Returns when to call again, because a place that is kept free may then go to another."""
+        if now_s < self.closed_until_s:
+            return self.closed_until_s
         free = self.free
         rooms = {taker: taker.room for taker in self._line}
         waiting = [taker for taker, room in rooms.items() if room > 0]

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent import futures
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
 from enum import IntEnum, auto
 from functools import partial
@@ -43,7 +43,7 @@ from chronik._topics.places import Places
 from chronik._topics.provisioning import GroupPlan, create_topic, ensure_group
 from chronik._topics.record import received
 from chronik._topics.rollouts import limits_mark
-from chronik._topics.suspects import CRASHES, SUSPECTS_TURN
+from chronik._topics.suspects import CRASHES, SUSPECTS_TURN, alone
 from chronik._topics.threads import Threads
 from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
 from chronik._topics.values import UnknownKindError
@@ -59,7 +59,10 @@ AHEAD_MAX = 1000
 ORDERED_JOBS_MAX = 200
 """With an order, it fetches ahead only up to so many jobs in all. The more keys are in use, the more records the leader must hold back one by one."""
 FREE_DELIVERIES = 2
-"""Where the leader counts deliveries, a job runs in these whatever its attempts. The first also counts if it was only fetched ahead."""
+"""Where the leader counts deliveries, a job runs in these whatever its attempts. The first also counts if it was only fetched ahead.
+
+The same holds after a crash under a parent, because the first has run beside other jobs.
+"""
 ROLLOUT_S = 900.0
 """A value of an unknown kind waits for newer code up to this age, and only then uses up attempts."""
 ROLLOUT_PAUSE_S = 5.0
@@ -73,6 +76,15 @@ async def on_own_thread(function: Callable[[], Result]) -> Result:
         return await asyncio.wrap_future(thread.submit(function))
     finally:
         thread.shutdown(wait=False)
+
+
+def _runs_alone(job: Job) -> bool:
+    """Whether its process has died during its turn. Another job may have been the cause, and that must not happen twice."""
+    return CRASHES.has_parent and job.ending == Ending.CRASHED
+
+
+def _is_free_delivery(job: Job) -> bool:
+    return job.delivery <= FREE_DELIVERIES and (job.ending == Ending.UNKNOWN or _runs_alone(job))
 
 
 class Part(Protocol):
@@ -400,7 +412,7 @@ class Worker:
         if not await self.wants(job):
             consumer.settle(job, Verdict.ACCEPT)
             return
-        if job.delivery > handler.last_attempt and (job.ending != Ending.UNKNOWN or job.delivery > FREE_DELIVERIES):
+        if job.delivery > handler.last_attempt and not _is_free_delivery(job):
             raise Reject(CRASHES.last_words(place_of(handler, job)))
         if not job.needs_begin:
             await self._call(consumer, call)
@@ -410,9 +422,10 @@ class Worker:
             consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * SUSPECT_PAUSE_S), counts=False)
             return
         try:
-            CRASHES.on_begin(place_of(handler, job))
-            await self.begin(consumer, job)
-            await self._call(consumer, call)
+            async with alone(self._process_places) if _runs_alone(job) else nullcontext():
+                CRASHES.on_begin(place_of(handler, job))
+                await self.begin(consumer, job)
+                await self._call(consumer, call)
         finally:
             SUSPECTS_TURN.leave(call)
 

@@ -44,6 +44,8 @@ def act(job):
         ctypes.PyDLL(None).system(b"while [ ! -e go ]; do sleep 0.1; done")
     if job == "segfault":
         ctypes.string_at(0)
+    while job == "victim" and open("log").read().count("began victim") < 3:
+        time.sleep(0.02)
     if job == "leak":
         leaked.append(b"x" * 200_000_000)
     if job == "breakpoint":
@@ -285,6 +287,20 @@ def test_only_the_job_that_ends_its_process_loses_attempts_and_its_letter_has_th
     assert [attempt for attempt, _ in shop.calls(job)] == [1, 1, 2]
     assert {attempt for attempt, _ in shop.calls("quick")} == {1}
     assert shop.log.count(event) >= 3
+
+
+@pytest.mark.slow
+def test_a_job_with_one_attempt_survives_the_crash_of_another_during_its_turn(shop):
+    untimed.send("victim")
+    with shop.run("--processes", "1"):
+        shop.wait_for("began victim")
+        os.kill(shop.calls("victim")[0][1], signal.SIGKILL)
+        shop.wait_for("began victim", 2)
+        untimed.send("segfault")
+        shop.wait(lambda: shop.kafka.lag("untimed") == 0)
+        (reason,) = reasons(shop.kafka, "untimed", 1)
+    assert "has crashed" in reason and shop.log.count("did victim") == 1
+    assert [attempt for attempt, _ in shop.calls("segfault")] == [1, 1, 2]
 
 
 @pytest.mark.slow
