@@ -16,6 +16,7 @@ from chronik._topics.calling import Caller
 from chronik._topics.calls import Call, CallEvent, Calls, CallState
 from chronik._topics.failures import place_of, report
 from chronik._topics.handlers import Handler
+from chronik._topics.suspects import CRASHES
 
 CLEAN_UP_S = 2.0
 """A call that still runs so long after its timeout is stuck."""
@@ -38,12 +39,16 @@ class Timeouts:
         self._loop_thread_id = threading.get_ident()
 
     def excuse(self, late_s: float, now_s: float) -> None:
-        """The time of a stall does not count against the calls that have waited for the event loop."""
+        """The time of a stall does not count against the calls that have waited for the event loop.
+
+        Under a parent, that includes plain functions. The stall may have been one of the whole process, and there a timeout ends them.
+        """
         timeout_s = self._handler.timeout_s
         if timeout_s is None or late_s < STALL_SHARE * timeout_s:
             return
         for call in self._calls.tasks:
-            if call.began_s < now_s and call.stalls < STALLS_MAX and not call.thread_runs and call.state is not CallState.STUCK:
+            may_have_waited = call.began_s < now_s and (CRASHES.has_parent or not call.thread_runs)
+            if may_have_waited and call.stalls < STALLS_MAX and call.state is not CallState.STUCK:
                 call.stalls += 1
                 call.stalled_s += min(late_s, now_s - call.began_s)
 

@@ -422,6 +422,22 @@ def test_a_suspension_does_not_end_a_process(shop):
 
 
 @pytest.mark.slow
+def test_under_a_parent_a_suspension_does_not_count_against_the_timeout_of_a_plain_function(shop):
+    shop.write(timeout=8)
+    timed.send("long")
+    with shop.run("--processes", "1"):
+        shop.wait_for("began long")
+        ((_, pid),) = shop.calls("long")
+        os.kill(pid, signal.SIGSTOP)
+        shop.wait(lambda: re.search(r"not answered for [12]\d s", shop.get("/health")))
+        os.kill(pid, signal.SIGCONT)
+        shop.wait(lambda: shop.metric("chronik_handler_oldest_call_seconds") > 12 or "cannot be stopped" in shop.log)
+        shop.go()
+        shop.wait(lambda: shop.kafka.lag("timed") == 0)
+    assert "did long" in shop.log and "cannot be stopped" not in shop.log
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "flags"), [("async def", []), ("def", ["--reload"])])
 def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
     shop.write(kind=kind, more="guard.BLOCKED_S = 1")
