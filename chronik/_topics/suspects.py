@@ -60,7 +60,7 @@ class Crashes:
 
     def __init__(self) -> None:
         self.has_parent = False
-        self.on_begin: Callable[[str], None] = lambda place: None
+        self.on_begin: Callable[[str], object] = lambda place: None
         """It gets each suspect before its call. A job is named by `place_of`."""
         self.notes: dict[str, str] = {}
 
