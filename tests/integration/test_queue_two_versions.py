@@ -49,7 +49,7 @@ def check_whole(queue):
     assert (queue.work("next"), queue.states(), queue.letters()) == (["next"], {"delayed": 2}, ["bad2"])
 
 
-@pytest.mark.parametrize("upgraded", [[2], [1, 2]], ids=len)
+@pytest.mark.parametrize("upgraded", [[2], [1, 2, 3]], ids=len)
 def test_a_cluster_goes_back_after_a_reset_a_deletion_and_restores(released, tmp_path, upgraded):
     with running(released, tmp_path, 3) as cluster:
         replayed, _, restored = (used_queue(cluster, name) for name in ("replayed", "deleted", "restored"))
@@ -66,7 +66,9 @@ def test_a_cluster_goes_back_after_a_reset_a_deletion_and_restores(released, tmp
         switch(cluster, upgraded, released)
         assert (replayed.work(), replayed.states()) == (["a", "bad1", "bad2"], {})
         assert "deleted" not in ctl(cluster, "group list")
-        check_whole(restored)
+        assert (restored.work("next"), restored.states()) == (["next"], {"delayed": 2})
+        is_mixed = len(upgraded) < len(cluster.nodes)  # a restore by the last release opens closed letters
+        assert restored.letters() == ["bad2"] or (is_mixed and restored.letters() == ["bad1", "bad2"])
         assert not cluster.surprises()
 
 
