@@ -14,7 +14,7 @@ from benchmarks.browser import chromium
 from benchmarks.ports import free_ports
 from chronik._jobs.dead_letters import resent
 from chronik._jobs.record_ids import identified
-from chronik._kafka.client.administration import groups, topics
+from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.producing.producer import Producer
@@ -545,6 +545,20 @@ def test_a_topic_is_restored_from_a_backup(browser, tmp_path):
         console.sees("slow was removed again")
         entries = [json.loads(line) for line in (tmp_path / "audit").read_text().splitlines()]
         assert [one["result"] for one in entries if one["action"] == "POST /admin/backups/restore"] == ["failed", "ok", "ok", "ok"]
+
+        create(client, "mails", [b"done", b"first", b"second"])
+        share_groups.reset(client, "senders", {("mails", 0): 1})
+        ctl(cluster, "backup now --timeout 60")
+        topics.delete(client, ["mails"])
+        console.open("backups")
+        expect(console.row("on request")).to_have_count(4)
+        console.button("Restore a topic", console.row("on request").first).click()
+        console.fill({"Topic": "mails"}, console.dialog)
+        console.dialog.locator("[type=submit]").click()
+        console.sees("This repeats up to 2 jobs of group senders in mails")
+        assert "restore mails" not in ctl(cluster, "task list")
+        console.button("Restore anyway").click()
+        expect(console.row("restore mails from")).to_contain_text("done")
 
 
 def test_a_browser_gets_the_overview_and_a_program_its_json(console, cluster):

@@ -89,7 +89,7 @@ def test_a_user_with_few_rights_sees_and_changes_nothing_else(console):
     console.sees("Ask an administrator")
     console.photograph("few rights")
     paths = ["overview", "history", "requests", "mirrors", "users", "acls", "quotas", "group?group=payroll", "raft?topic=__meta&partition=0"]
-    paths += ["backups", "backups/restores", "backups/topics?at_ms=0"]
+    paths += ["backups", "backups/restores", "backups/topics?at_ms=0", "backups/preview?topic=orders&at_ms=0"]
     paths += [f"{path}?topic=salaries&partition=0&offset=0" for path in ("topic", "groups", "raft", "record", "record/value", "records/export")]
     assert {path: status(console, path) for path in paths} == dict.fromkeys(paths, 403)
     assert status(console, "record/resend", {"topic": "orders", "partition": 0, "offset": 0}) == 403

@@ -44,6 +44,14 @@ def restores(visit: Reading) -> Response:
     return answer(visit.node.ask("restores")[::-1])
 
 
+@routes.get("/backups/preview")
+def preview(visit: Reading, topic: Name, at_ms: Long) -> Response:
+    """Preview the restore of a topic under its own name. It names groups, so it needs the right to restore."""
+    if not visit.node.may(visit.caller, Operation.ALTER, Resource.CLUSTER):
+        raise _forbidden(visit)
+    return answer(visit.node.ask("restore_topic", topic=topic, at_ms=at_ms, dry_run=True))
+
+
 @routes.post("/backups/restore")
 def restore(visit: Changing, body: Restore) -> Response:
     return _administer(visit, "POST /admin/backups/restore", "restore_topic", body.model_dump())
@@ -54,13 +62,20 @@ def cancel(visit: Changing, body: Cancel) -> Response:
     return _administer(visit, f"POST /admin/tasks/{body.task}/cancel", "cancel_task", {"id_": body.task})
 
 
+def _forbidden(visit: Visit) -> Refused:
+    return Refused("forbidden", _lacking_right(visit), "ask an administrator for this right")
+
+
+def _lacking_right(visit: Visit) -> str:
+    return f"ACLs do not allow User:{visit.caller.user} to alter the cluster"
+
+
 def _administer(visit: Visit, action: str, question: str, arguments: dict[str, Any]) -> Response:
     """Needs the same right as the admin API's route `action`, and is audited like it."""
     node, caller = visit.node, visit.caller
     if not node.may(caller, Operation.ALTER, Resource.CLUSTER):
-        reason = f"ACLs do not allow User:{caller.user} to alter the cluster"
-        node.audit(caller, action, audit.REFUSED, reason=reason)
-        raise Refused("forbidden", reason, "ask an administrator for this right")
+        node.audit(caller, action, audit.REFUSED, reason=_lacking_right(visit))
+        raise _forbidden(visit)
     try:
         result = node.ask(question, **arguments)
     except Refused as refused:

@@ -1,9 +1,9 @@
 // The kept backups, the dialog that restores one topic, and the progress of restores.
 import { useState } from "preact/hooks";
-import { change, useApi } from "../api";
+import { apiUrl, change, request, useApi } from "../api";
 import { bytes, count, counted, millis, moment } from "../format";
 import { useSession } from "../session";
-import { Action, DialogButton, Form, Input, Select } from "../ui/forms";
+import { Action, DialogButton, Form, Input, Select, type Values } from "../ui/forms";
 import { Badge, Card, Page } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
@@ -12,6 +12,8 @@ import { TASKS, type Task } from "./overview";
 type Backup = { number: number; time_ms: number; size_bytes: number; requested: boolean; before_takeover: boolean; problem: string };
 type Kept = { url: string; interval_ms: number; keep_ms: number; note: string; backups: Backup[] };
 type Saved = { topic: string; partitions: number; offsets: number; exists: boolean };
+/** Each warning counts jobs or dead letters that the restore repeats or drops. */
+type Preview = { topic: string; warnings: string[] };
 
 const LIST_REFRESH_MS = 30_000;
 const PROGRESS_REFRESH_MS = 1000;
@@ -21,10 +23,29 @@ const useMayAlter = () => useSession().may.includes("alter");
 
 function Choice({ backup, topics, close }: { backup: Backup; topics: Saved[]; close: () => void }) {
   const [chosen, setChosen] = useState(topics[0]?.topic);
+  const [preview, setPreview] = useState<Preview>();
+  const restore = (topic?: string, name?: string) => change("backups/restore", { topic, name, at_ms: backup.time_ms }).then(close);
+  // Queues come back only under the topic's own name, which must be free.
+  async function submit({ topic, name }: Values) {
+    const hasQueues = name === topic && !saved?.exists;
+    const found = hasQueues ? await request<Preview>(apiUrl("backups/preview", { topic, at_ms: backup.time_ms })) : undefined;
+    if (found?.warnings.length) setPreview(found);
+    else await restore(topic, name);
+  }
   const saved = topics.find((one) => one.topic === chosen);
   if (!saved) return <Empty title="This backup has no topics" />;
+  if (preview) {
+    return (
+      <Form key="confirm" submit="Restore anyway" danger cancel={close} run={() => restore(preview.topic, preview.topic)}>
+        {preview.warnings.map((text) => (
+          <Notice key={text} tone="warn" title={text.charAt(0).toUpperCase() + text.slice(1)} />
+        ))}
+        <p>The queues get the unfinished jobs of the backup, also those that were finished since.</p>
+      </Form>
+    );
+  }
   return (
-    <Form submit="Restore" cancel={close} run={({ topic, name }) => change("backups/restore", { topic, name, at_ms: backup.time_ms }).then(close)}>
+    <Form submit="Restore" cancel={close} run={submit}>
       <Select
         label="Topic"
         name="topic"
