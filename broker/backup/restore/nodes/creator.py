@@ -17,8 +17,9 @@ from broker.backup.archive import MANIFESTS, Archive, BackupError, Manifest, mom
 from broker.backup.restore.cluster.filling import End, share_bytes
 from broker.backup.restore.cluster.metadata import image_of, take_over
 from broker.backup.restore.nodes import deciding
-from broker.backup.restore.nodes.deciding import NO_BACKUP, Planner, Request, agreed
+from broker.backup.restore.nodes.deciding import NO_BACKUP, Planner, Request, agreed, choose
 from broker.backup.restore.nodes.failures import Cause, Refusal
+from broker.backup.restore.nodes.jobs import lines_on_jobs
 from broker.backup.restore.nodes.machine import BEGIN_AGAIN, Machine
 from broker.backup.restore.nodes.messages import Founding, Order, Plan, Status
 from broker.backup.restore.nodes.report import Notices, amount, say
@@ -121,6 +122,8 @@ class Creator:
         claim = self._take_over(plan, manifest)
         if claim is not None:
             plan, manifest = planner.plan(archive)  # the old cluster may have run until now
+        newest = manifest if self._request.at_ms is None else choose(archive, None, allows_partial=True)[0]
+        plan = msgspec.structs.replace(plan, differences=(*plan.differences, *lines_on_jobs(manifest, newest, archive.bucket)))
         self._machine.accept(plan, manifest)
         say(f"Restoring backup {plan.number} of {moment(plan.time_ms)}: {size_text(manifest.size_bytes())}")
         for line in plan.differences:

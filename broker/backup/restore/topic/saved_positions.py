@@ -55,14 +55,23 @@ class SavedGroups(NamedTuple):
 
 def groups_of_topic(found: Found, topic: TopicImage, bucket: Readable) -> SavedGroups:
     """The groups that have read `topic`, with their positions in it."""
+    saved = _groups_in(found, [topic], bucket)
+    saved.groups.extend(letters_of(topic, topic.name))
+    return saved
+
+
+def all_groups(found: Found, bucket: Readable) -> SavedGroups:
+    return _groups_in(found, found.image.topics.values(), bucket)
+
+
+def _groups_in(found: Found, topics: Collection[TopicImage], bucket: Readable) -> SavedGroups:
     coordinators = found.image.topics.get(GROUPS_TOPIC)
     saved = SavedGroups([], [])
     for partition in coordinators.partitions if coordinators is not None else ():
         state = _groups_state(found, partition, bucket, saved.gaps)
-        groups = (_saved_group(found, name, entry, [topic]) for name, entry in state.entries.items())
+        groups = (_saved_group(found, name, entry, topics) for name, entry in state.entries.items())
         saved.groups.extend(one for one in groups if one.offsets or one.queue_topics)
     saved.groups.sort(key=lambda one: one.name)
-    saved.groups.extend(letters_of(topic, topic.name))
     return saved
 
 
