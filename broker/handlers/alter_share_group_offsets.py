@@ -2,19 +2,29 @@
 
 Unfinished jobs before these offsets count as cancelled, unless a tagged field of Chronik keeps them.
 With another, it cancels single jobs, makes them due or closes dead letters instead, also while members work.
+With a third, the revert of a mirror gives one queue or dead-letter index a whole position.
 """
 
 from __future__ import annotations
 
+import asyncio
+
+import msgspec
+
 from broker.coordinator.groups.share.member import check_ids
 from broker.metadata.image import TopicImage
+from broker.metadata.levels import RELEASE_0_7, check_finalized
 from broker.network.request import Request
+from broker.partition.positions import checked
+from broker.partition.shares import PackedProgress
 from broker.serving.api import Api, only_code
 from broker.serving.groups import with_group_kinds
 from broker.serving.permissions import Access, Limited, Rule, each_topic
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.shares import readable_topic
+from broker.settings.share_groups import LETTERS, enables_letters, groups_with_letters_in
+from chronik._base.errors import DamageError
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX
 from chronik._jobs.queries import JobAction, LetterAction
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -33,6 +43,8 @@ async def handle(services: Services, request: Request, body: AlterShareGroupOffs
         await raising_level
     if body.job_changes:
         return await _change_jobs(services, request, body)
+    if body.of_letters or any(one.position for topic in body.topics for one in topic.partitions):
+        return await _set_position(services, request, body)
     response = AlterShareGroupOffsetsResponse()
     topics: dict[str, TopicImage] = {}
     offsets: dict[GroupId, int] = {}
@@ -54,6 +66,43 @@ async def handle(services: Services, request: Request, body: AlterShareGroupOffs
     for partition_id, result in pending:
         result.error_code, result.error_message = found[partition_id].error, found[partition_id].message or None
     return response
+
+
+async def _set_position(services: Services, request: Request, body: AlterShareGroupOffsetsRequest) -> AlterShareGroupOffsetsResponse:
+    shares = services.broker.shares
+    check_finalized(shares.context.image(), RELEASE_0_7, "A reset to a whole position")
+    if not body.topics:  # the user may not read its topic, which the response gets to say
+        return AlterShareGroupOffsetsResponse()
+    if len(body.topics) > 1 or len(body.topics[0].partitions) != 1:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "A request with a whole position names one partition.")
+    topic = readable_topic(services, request, body.topics[0].topic_name)
+    asked = body.topics[0].partitions[0]
+    if not 0 <= asked.partition_index < len(topic.partitions):
+        raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    if body.of_letters:
+        _check_letters(services, request, topic)
+    try:
+        position = await asyncio.to_thread(checked, msgspec.msgpack.decode(asked.position, type=PackedProgress))
+    except (msgspec.MsgspecError, DamageError, ValueError, OverflowError) as error:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"The position cannot be used: {error}") from None
+    partition_id = topic.partitions[asked.partition_index].group_id
+    if body.of_letters:
+        await shares.positions.store(LETTERS, partition_id, position, is_foreign=True)
+    else:
+        await shares.administration.set_position(body.group_id, topic, partition_id, position)
+    results = [PartitionResult(partition_index=asked.partition_index)]
+    return AlterShareGroupOffsetsResponse(responses=[TopicResult(topic_name=topic.name, topic_id=topic.topic_id, partitions=results)])
+
+
+def _check_letters(services: Services, request: Request, topic: TopicImage) -> None:
+    """An index has the letters of all groups that share the topic, so it needs the right to reset each of them, and to write letters."""
+    if not enables_letters(topic.configs):
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"Topic {topic.name} is no dead-letter topic.")
+    groups = groups_with_letters_in(topic.name, services.broker.shares.context.image().group_configs)
+    rights = services.authorizer.rights(request.connection)
+    for needed in [(Operation.WRITE, Resource.TOPIC, topic.name), *((Operation.READ, Resource.GROUP, group) for group in groups)]:
+        if rights is not None and not rights.may(*needed):
+            raise services.authorizer.refuse(rights, *needed)
 
 
 async def _change_jobs(services: Services, request: Request, body: AlterShareGroupOffsetsRequest) -> AlterShareGroupOffsetsResponse:

@@ -30,11 +30,16 @@ class UnsupportedError(SourceError):
     """The source does not know a request."""
 
 
+class ForbiddenGroupError(SourceError):
+    """The mirror's user lacks a right for a group."""
+
+
 def check_code(code: int, what: str, message: str | None = None) -> None:
     """Raise SourceError unless `code` is 0."""
     if code:
         name = next((known.name for known in ErrorCode if known == code), f"error {code}")
-        raise SourceError(f"the source answers {name} for {what}" + (f": {message[:300]}" if message else ""))
+        kind = ForbiddenGroupError if code == ErrorCode.GROUP_AUTHORIZATION_FAILED else SourceError
+        raise kind(f"the source answers {name} for {what}" + (f": {message[:300]}" if message else ""))
 
 
 class _Receiver(asyncio.BufferedProtocol):

@@ -52,3 +52,4 @@ class MirrorContext(NamedTuple):
     set_shares: Callable[[str, Collection[TopicImage], Mapping[GroupId, PackedProgress]], Awaitable[None]]
     store_position: Callable[[str, GroupId, PackedProgress], Awaitable[None]]
     """It needs no coordinator, so it is for a dead-letter index."""
+    stored_positions: Callable[[GroupId], Awaitable[Mapping[str, PackedProgress]]]

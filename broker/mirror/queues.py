@@ -14,7 +14,7 @@ import msgspec
 
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_7, is_finalized
-from broker.mirror.connection import CLIENT_ID, SourceError, UnsupportedError, check_code
+from broker.mirror.connection import CLIENT_ID, ForbiddenGroupError, SourceError, UnsupportedError, check_code
 from broker.mirror.source import SHARE, Place, Source
 from broker.partition.positions import unread_from
 from broker.partition.shares import PackedProgress
@@ -63,19 +63,37 @@ class SourceQueues:
                 return await self._ask(broker, group.group_id, places, letters=True)
         return await self._ask(await self._source.coordinator(CLIENT_ID), CLIENT_ID, places, letters=True)
 
+    async def takes_position(self, group: str, place: Place) -> bool:
+        """Return whether a revert can give the source whole positions. The question is about letters, so the source need not know the group."""
+        if not self._is_wanted:
+            return False
+        try:
+            broker = await self._source.coordinator(group)
+        except ForbiddenGroupError:
+            return False
+        (answer,) = await self._request(broker, group, [place], letters=True)
+        return answer is not None and answer.takes_position
+
+    async def position(self, group: str, place: Place, letters: bool) -> PackedProgress | None:
+        """Return one position of a source that `takes_position`, or None if it has none yet."""
+        told = await self._ask(await self._source.coordinator(group), group, [place], letters)
+        if place not in told:
+            raise SourceError(f"the source no longer tells the position of group {group} in {place[0]}-{place[1]}")
+        return told[place]
+
     async def _ask(self, broker: int, group: str, places: Sequence[Place], letters: bool) -> Told:
         told: Told = {}
         left = places if self._is_wanted else ()
         while left:
             count = QUERIES_PER_REQUEST if told else 1  # most sources show at once that they tell nothing
-            for place, position in zip(left[:count], await self._request(broker, group, left[:count], letters), strict=True):
-                if position is None:
+            for place, answer in zip(left[:count], await self._request(broker, group, left[:count], letters), strict=True):
+                if answer is None or answer.position is None:
                     return told
-                told[place] = _decoded(position, PackedProgress) if position else None
+                told[place] = _decoded(answer.position, PackedProgress) if answer.position else None
             left = left[count:]
         return told
 
-    async def _request(self, broker: int, group: str, places: Sequence[Place], letters: bool) -> list[bytes | None]:
+    async def _request(self, broker: int, group: str, places: Sequence[Place], letters: bool) -> list[JobAnswer | None]:
         """The queries cover no offset, so they cost a source on 0.6.0 nothing."""
         queries = (msgspec.msgpack.encode(JobQuery(*place, END - 1, spans_max=0, letters=letters, position=True)) for place in places)
         asked = [shares.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=[], job_query=query) for query in queries]
@@ -89,7 +107,7 @@ class SourceQueues:
         for (topic, number), result in zip(places, results, strict=True):
             if result.error_code not in _TELLS_NOTHING:
                 check_code(result.error_code, f"the jobs in {topic}-{number}")
-        return [_decoded(result.job_answer, JobAnswer).position if result.job_answer else None for result in results]
+        return [_decoded(result.job_answer, JobAnswer) if result.job_answer else None for result in results]
 
 
 def _decoded(data: bytes, kind: type[_Decoded]) -> _Decoded:

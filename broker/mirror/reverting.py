@@ -22,18 +22,25 @@ from broker.mirror.following import BROKERS_TOPICS
 from broker.mirror.positions import GroupOffsets, Offset, letter_places, offset_of, source_groups, still_committing
 from broker.mirror.preview import SCHEMAS_TOPIC
 from broker.mirror.promotion import refuse_if
-from broker.mirror.repeats import Repeats, finished_after_offset
+from broker.mirror.repeats import ONLY_OFFSETS, Repeats, finished_after_offset
 from broker.mirror.returning import Returned, ReturnRequest, deleted_text
+from broker.mirror.returning_queues import ReturningQueues
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, leaders_of
 from broker.mirror.topic_patterns import notes_on
+from broker.mirror.translating import Passage
 from broker.mirror.writing import has_share_groups, new_producer_id, set_offsets
+from broker.settings.groups import GroupSettings
+from broker.settings.share_groups import groups_with_letters_in
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 ATTEMPT_MS, PAUSE_MS = 4_000, 300
 DOORS_MS, POLL_MS = 3_000, 50
 REPARTITION = "-repartition"
 """Kafka Streams deletes the records of the topics with this suffix when it has processed them."""
+CANCELLED = "a revert that was cancelled has given their records other offsets in the source"
+DIVERGED = "they follow records that only the source has, and which are still to be read there"
+BARE_LETTERS = "name their jobs only by offset; if transactions or compaction have left gaps here, resend them first, or they will name other jobs"
 
 Groups = Mapping[str, GroupOffsets]
 
@@ -82,6 +89,7 @@ class Revert:
         self._topics = {name: image.topics[name] for name in names if name in image.topics}
         self._partitions = {(name, one.partition): one.group_id for name, topic in self._topics.items() for one in topic.partitions}
         self._cursors: dict[Place, Cursor] = {}
+        self._queues = ReturningQueues(self._context, source, self._partitions)
 
     async def attempt(self) -> Reverted:
         """Raises KafkaError if waiting does not help, and SourceError."""
@@ -104,7 +112,8 @@ class Revert:
         self._check_losses(doors)
         try:
             ours, theirs = await self._idle_groups()
-            self._count_repeats(ours, doors)
+            await self._queues.choose({name: ours[name] for name in outcome.groups})
+            self._count_repeats(ours, doors, source_ends)
             await (self._continue(doors, source_ends, ours, theirs) if closed else self._begin(source_ends, ours))
         except KafkaError as error:
             if error.code != ErrorCode.COORDINATOR_NOT_AVAILABLE:
@@ -113,18 +122,53 @@ class Revert:
         outcome.lag = sum(max(0, door.end_offset - self._cursors[place].own) for place, door in doors.items())
         outcome.records = sum(cursor.sent for cursor in self._cursors.values())
 
-    def _count_repeats(self, groups: Groups, doors: Mapping[Place, Door]) -> None:
+    def _count_repeats(self, groups: Groups, doors: Mapping[Place, Door], source_ends: Mapping[Place, int]) -> None:
         outcome = self._outcome
         repeats = Repeats()
         ends = {place: door.end_offset for place, door in doors.items()}
+        cancelled = {place: end - self._passage(place).same_end for place, end in ends.items() if self._was_cancelled(place)}
+        diverged = {place: end for place, end in ends.items() if self._has_diverged(place, source_ends[place])}
         for name in outcome.groups:
-            if groups[name].share:
-                repeats.add_jobs(name, finished_after_offset(groups[name], ends), "a revert gives back only the first unfinished offset")
-        letters = [place for place in letter_places(self._context.image(), self._topics) if place in doors]
+            if name in self._queues.groups:
+                repeats.add_jobs(name, finished_after_offset(groups[name], diverged), DIVERGED)
+                repeats.add_jobs(name, sum(cancelled.get(place, 0) for place in groups[name].offsets), CANCELLED)
+            elif groups[name].share:
+                repeats.add_jobs(name, finished_after_offset(groups[name], ends), ONLY_OFFSETS)
+        repeats.add_letters({place: cancelled.get(place, 0) for place in self._queues.letters}, CANCELLED)
+        mixed_letters = diverged.keys() & self._queues.letters.keys()
+        repeats.add_letters({place: ends[place] - self._passage(place).promoted_end for place in mixed_letters}, DIVERGED)
+        letters = [place for place in letter_places(self._context.image(), self._topics) if place in doors and place not in self._queues.letters]
         repeats.add_letters({place: ends[place] - doors[place].start_offset for place in letters}, "the source does not learn which were closed here")
         outcome.warnings += repeats.warnings
+        self._warn_of_bare_letters(ends)
         outcome.repeated_jobs = repeats.jobs
         outcome.reopened_letters = repeats.letters
+
+    def _warn_of_bare_letters(self, ends: Mapping[Place, int]) -> None:
+        """A letter without a copy of its job has only the job's offset, and a revert changes no record."""
+        context = self._context
+        configs = context.image().group_configs
+        for topic in sorted({name for name, _ in letter_places(context.image(), self._topics)}):
+            groups = (GroupSettings(configs[name], context.settings) for name in groups_with_letters_in(topic, configs))
+            has_copies = all(group.flag("errors.deadletterqueue.copy.record.enable") for group in groups)
+            has_new_letters = any(end > self._mirror.handovers[name].end(number) for (name, number), end in ends.items() if name == topic)
+            if has_new_letters and not has_copies:
+                self._outcome.warnings.append(f"the new dead letters of {topic} {BARE_LETTERS}")
+
+    def _passage(self, place: Place) -> Passage:
+        """Return the passage of an attempt that has passed nothing yet."""
+        cursor = self._cursors[place]
+        return Passage(self._mirror.handovers[place[0]].end(place[1]), cursor, cursor)
+
+    def _has_diverged(self, place: Place, source_end: int) -> bool:
+        """Whether the source has offsets that no record here has. While the topic is closed, those beyond the cursor may be from a lost attempt."""
+        cursor = self._cursors[place]
+        handover = self._mirror.handovers[place[0]]
+        return (cursor.source if handover.closed else source_end) > handover.end(place[1]) + cursor.sent
+
+    def _was_cancelled(self, place: Place) -> bool:
+        """Whether the source may have records at unknown offsets, whose jobs were finished here after it got their position."""
+        return self._mirror.handovers[place[0]].closings > 1 and self._passage(place).needs_source
 
     async def _cancel(self) -> None:
         """The revert stays unfinished in `__meta` until all logs are open, so a cancel that is interrupted can be repeated."""
@@ -245,11 +289,12 @@ class Revert:
     async def _continue(self, doors: Mapping[Place, Door], source_ends: Mapping[Place, int], ours: Groups, theirs: Groups) -> None:
         outcome, clock = self._outcome, self._context.clock
         readers: dict[Place, dict[str, int]] = {}
-        for name in outcome.groups:
+        for name in sorted(set(outcome.groups) - self._queues.groups.keys()):
             for place, one in ours[name].offsets.items():
                 if not one.copied or offset_of(theirs, name, place) < 0:  # the source lets the offsets of a group that has left expire
                     readers.setdefault(place, {})[name] = one.offset
         changes: dict[str, dict[Place, Offset]] = {}
+        passages: dict[Place, Passage] = {}
         stop_ms, settled = clock.now_ms() + ATTEMPT_MS, True
         for place in self._partitions:
             if place not in doors or not self._is_final(place, doors[place]):
@@ -258,12 +303,14 @@ class Revert:
             cursor, handover, end = self._cursors[place], self._mirror.handovers[place[0]], doors[place].end_offset
             marks = {name: min(offset, end) for name, offset in readers.get(place, {}).items()}
             translated = {cursor.own: cursor.source}
+            passages[place] = self._passage(place)
             if (cursor.own, cursor.source) != (end, source_ends[place]):
                 settled = False
                 if clock.now_ms() < stop_ms:
                     returned = await self._return(place, handover.producer_id, tuple(marks.values()))
                     self._cursors[place] = returned.cursor
                     translated |= returned.marks
+                    passages[place] = passages[place]._replace(after=returned.cursor, stretches=returned.stretches)
             for name, mark in marks.items():
                 offset = mark if mark <= handover.end(place[1]) else translated.get(mark)
                 if offset is not None and offset != offset_of(theirs, name, place):
@@ -272,7 +319,9 @@ class Revert:
         try:
             for name, offsets in changes.items():
                 await set_offsets(self._source, name, ours[name].share, offsets)
-        except SourceError as error:
+            for place, passage in passages.items():
+                await self._queues.give_back(place, passage)
+        except (SourceError, KafkaError) as error:
             outcome.waiting.append(str(error))
             return
         outcome.done = settled and not outcome.waiting

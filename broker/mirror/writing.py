@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import msgspec
+
 from broker.mirror.connection import check_code
 from broker.mirror.positions import Offset
 from broker.mirror.source import Place, Source, grouped_by_topic
+from broker.partition.shares import PackedProgress
 from chronik._kafka.protocol._generated import alter_share_group_offsets as shares
 from chronik._kafka.protocol._generated import offset_commit as commits
 from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
@@ -34,6 +37,19 @@ async def append(source: Source, broker: int, place: Place, batch: bytes) -> int
 def has_share_groups(source: Source) -> bool:
     """Call it after `Source.topics`."""
     return source.any_broker().knows(shares.AlterShareGroupOffsetsRequest, 0)
+
+
+async def set_position(source: Source, group: str, place: Place, start_offset: int, position: PackedProgress, letters: bool) -> None:
+    """Replace the position of a share group without members, or with `letters` that of the partition's dead-letter index."""
+    packed = msgspec.msgpack.encode(position)
+    partition = shares.AlterShareGroupOffsetsRequestPartition(partition_index=place[1], start_offset=start_offset, position=packed)
+    topic = shares.AlterShareGroupOffsetsRequestTopic(topic_name=place[0], partitions=[partition])
+    request = shares.AlterShareGroupOffsetsRequest(group_id=group, topics=[topic], of_letters=letters)
+    altered = await source.broker(await source.coordinator(group)).ask(request, shares.AlterShareGroupOffsetsResponse, 0, 0)
+    what = f"a change of the dead letters in {place[0]}" if letters else f"a change of the position of group {group}"
+    check_code(altered.error_code, what, altered.error_message)
+    for result in (one for answered in altered.responses for one in answered.partitions):
+        check_code(result.error_code, what, result.error_message)
 
 
 async def set_offsets(source: Source, group: str, share: bool, offsets: Mapping[Place, Offset]) -> None:

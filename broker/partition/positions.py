@@ -10,9 +10,12 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from typing import NamedTuple
 
+import msgspec
+
 from broker.partition.kept import ALL_KEPT, Kept
-from broker.partition.runs import NEVER
-from broker.partition.shares import LetterEventKind, Progress, Totals
+from broker.partition.runs import NEVER, RunTable
+from broker.partition.shares import HISTORY_MAX, LetterEventKind, PackedProgress, Progress, Totals
+from chronik._base.errors import DamageError
 
 
 class Stored(NamedTuple):
@@ -57,6 +60,21 @@ def _overlaps(one: Iterable[tuple[int, int]], other: Iterable[tuple[int, int]]) 
         if first < reached:
             yield first, min(stop, reached)
         reached = max(reached, stop)
+
+
+def checked(packed: PackedProgress) -> PackedProgress:
+    """Return a position that a client has sent, in pages of this node's making. It takes a step for each run. Raises DamageError."""
+    runs = RunTable()
+    reached = 0
+    for run in (run for page in packed.pages for run in RunTable.unpack([page])):
+        if not reached <= run.first < run.stop <= packed.end_offset or not 0 <= run.due_ms < NEVER or run.cause:
+            raise DamageError("its jobs must ascend, lie before its end, and not wait for a dead letter")
+        runs.put(run)
+        reached = run.stop
+    counters = (packed.end_offset, *msgspec.structs.astuple(packed.totals or Totals()))
+    if not all(0 <= number < NEVER for number in counters) or len(packed.history) > HISTORY_MAX:
+        raise DamageError("its end, a counter or the length of its history is out of range")
+    return msgspec.structs.replace(packed, pages=runs.pack())
 
 
 def unread_from(progress: Progress, offset: int) -> Progress:

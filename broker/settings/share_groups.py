@@ -91,6 +91,11 @@ SHARE.broker_only("group.share.max.share.sessions", _T.INT, "2000", "Maximum num
 SHARE.broker_only("group.share.assignors", _T.LIST, "simple", "Assignor of share groups.")
 
 
+def groups_with_letters_in(topic: str, group_configs: Mapping[str, Mapping[str, str]]) -> list[str]:
+    """Return the groups that have this dead-letter topic."""
+    return sorted(group for group, configs in group_configs.items() if configs.get("errors.deadletterqueue.topic.name", "").strip() == topic)
+
+
 def enables_letters(configs: Mapping[str, str]) -> bool:
     """Return whether a topic with these settings is a dead-letter topic."""
     return configs.get(TAKES_LETTERS, "").strip().lower() == "true"

@@ -157,6 +157,8 @@ class JobAnswer(msgspec.Struct, frozen=True):
     """An answer with counts covers so many finished records. It is None until the upgrade to 0.7.0 is finalized."""
     position: bytes | None = None
     """It is the whole position of the queue or index, for a mirror, or empty if there is none. Nodes of 0.6.0 leave it None."""
+    takes_position: bool = False
+    """The cluster lets a reset give it a whole position. Only an answer with `position` says so."""
 
 
 class ActionResult(msgspec.Struct, frozen=True):

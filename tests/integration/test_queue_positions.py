@@ -4,15 +4,18 @@ import json
 from contextlib import closing
 
 import pytest
-from confluent_kafka import AcknowledgeType, ShareConsumer
+from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
+from broker.backup.restore.nodes import jobs
+from broker.mirror.reverting import BARE_LETTERS
 from chronik._jobs.client.requests import ask
 from chronik._jobs.queries import JobQuery, LetterState
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client, parse_servers
+from tests.integration.buckets import GROUPS
 from tests.integration.commands import ctl, kraft_ctl
-from tests.integration.test_topic_restore import create, producer_of, read, restore, save, with_bucket, write
-from tests.processes import wait_until
+from tests.integration.test_topic_restore import archive_in, create, producer_of, read, restore, save, with_bucket, write
+from tests.processes import ProcessCluster, wait_until
 
 pytestmark = pytest.mark.slow
 LATER = [("chronik.deliver.at", b"2100-01-01T00:00:00Z")]
@@ -197,9 +200,56 @@ def test_a_promoted_mirror_has_the_jobs_and_letters_of_its_source(cluster, tmp_p
         ctl(target, f"mirror promote old {how} --yes --timeout 60")
         assert (new.work("d"), new.states(), new.letters()) == (["c", "d"], {"delayed": 2}, ["bad2"])
         if how != "--force":
-            warnings = ctl(target, f"mirror revert old --yes {how} --timeout 60")
-            assert "up to 7 jobs of group moved will run again" in warnings and "up to 2 closed dead letters of dlq.moved" in warnings
+            go_back(old, new)
         assert not target.surprises()
+
+
+def go_back(old, new):
+    """The aborted record and the markers do not go back, so the later jobs get other offsets."""
+    new.work("bad3")
+    writer = Producer({"bootstrap.servers": new.cluster.bootstrap, "transactional.id": "sender", "log_level": 0})
+    writer.init_transactions(60)
+    for value, end in ((b"aborted", writer.abort_transaction), (b"later", writer.commit_transaction)):
+        writer.begin_transaction()
+        writer.produce(new.name, value, key=value, headers=LATER)
+        writer.flush(60)
+        end(60)
+    new.work("e", "bad4")
+    new.discard("bad2")
+    new.discard("bad4")
+    new.send("f")
+    done = kraft_ctl(new.cluster, *["mirror", "revert", "old", "--yes", "--quiet-for", "1ms", "--timeout", "60", "--format", "json"])
+    assert (done.returncode, done.stderr) == (0, f"warning: the new dead letters of dlq.{new.name} {BARE_LETTERS}\n")
+    assert [json.loads(done.stdout)[name] for name in ("repeated_jobs", "reopened_letters")] == [0, 0]
+    assert (old.work("g"), old.states(), old.letters()) == (["f", "g"], {"delayed": 3}, ["bad3"])
+    with Client(parse_servers(old.cluster.bootstrap), 60) as client:
+        assert ask(client, old.name, JobQuery(f"dlq.{old.name}", 0, 3, 4, letters=True)).letter_state == LetterState.DISCARDED
+
+
+def test_the_restore_of_a_cluster_first_says_what_becomes_of_its_jobs(tmp_path, monkeypatch):
+    with with_bucket(tmp_path, 1) as old:
+        queue = Queue(old, "mails").create()
+        queue.work("a", "bad1", "bad2")
+        queue.discard("bad1")
+        queue.send("b")
+        at_ms = save(old)
+        queue.work("c", "d")
+        save(old)
+    archive = archive_in(tmp_path)
+    new = ProcessCluster(tmp_path / "new", 1, GROUPS)
+    new.nodes[1].flags = ["--restore-from", f"file://{tmp_path}/bucket", "--restore-at", str(at_ms)]
+    with new:
+        before, _, result = new.nodes[1].log.read_text().partition("Restored from")
+        for text in (before, result):
+            assert "run again, and jobs that were sent after it are gone." in text
+            assert "Jobs of group mails in mails that will run, even if they were finished since: up to 3." in text
+            assert "Dead letters in dlq.mails that are open, even if they were closed since: up to 1." in text
+            assert "has, and that are gone: up to 2." in text
+        queue = Queue(new, "mails")
+        assert (queue.work("e"), queue.states(), queue.letters()) == (["b", "e"], {"delayed": 2}, ["bad2"])
+    monkeypatch.setattr(jobs, "COUNTING_S", 0)
+    newest = archive.newest()
+    assert jobs.lines_on_jobs(newest, newest, archive.bucket)[1:] == ["Not all jobs are counted: that would delay the restore"]
 
 
 def lags_of(cluster, group):

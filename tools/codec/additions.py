@@ -150,7 +150,8 @@ def _job_changes(request: StructSchema, response: StructSchema) -> Roots:
     change = StructSchema("JobChange", (_field("action", "string"), *place, _field("offsets", offsets, array=True)))
     counts = _own(_field("changed_jobs", "int64", default=-1)), _own(_field("running_jobs", "int64"), 1)
     asked = _own(_field("job_changes", change, array=True)), _own(_field("keeps_unfinished", "bool"), 1)
-    return _after(request, "topics", *asked), _after(response, "responses", *counts)
+    request = _after(request, "topics", *asked, _own(_field("of_letters", "bool"), 2))
+    return _after(request, "topics.partitions.start_offset", _own(_field("position", "bytes"))), _after(response, "responses", *counts)
 
 
 def _notes(request: StructSchema, response: StructSchema) -> Roots:

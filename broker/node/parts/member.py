@@ -276,6 +276,7 @@ class Member:
             read_shares=self.shares.positions.read,
             set_shares=self.shares.administration.copy_positions,
             store_position=self.shares.positions.store,
+            stored_positions=self.shares.positions.stored,
             new_id=base.random_id,
         )
 

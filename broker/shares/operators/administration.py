@@ -77,6 +77,11 @@ class ShareAdministration:
                 if result is not None:
                     raise result
 
+    async def set_position(self, group_id: str, topic: TopicImage, partition_id: GroupId, position: PackedProgress) -> None:
+        """Reset the group to a whole position that a client has sent."""
+        async with self._changing(group_id, [topic], [partition_id], by_mirror=False):
+            await self._positions.store(group_id, partition_id, position, is_foreign=True)
+
     async def delete_offsets(self, group_id: str, topics: Mapping[str, bytes]) -> set[bytes]:
         """Delete the group's state in some topics, given as ids by name. Return the ids that the group knew.
 

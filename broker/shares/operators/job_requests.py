@@ -132,7 +132,8 @@ def position_answer(context: ShareContext, partition: Partition, group: str) -> 
     """Return the committed position of a group, or of a dead-letter index."""
     progress = partition.shares.groups.get(group)
     position = b"" if progress is None else msgspec.msgpack.encode(progress.pack())
-    return JobAnswer(partition.topic_id, context.wall_time_ms(), False, position=position)
+    takes_position = is_finalized(context.image(), RELEASE_0_7)
+    return JobAnswer(partition.topic_id, context.wall_time_ms(), False, position=position, takes_position=takes_position)
 
 
 def _run_now(queue: Queue, spans: Spans) -> ActionResult:

@@ -45,7 +45,7 @@ class _Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _NewPosition(msgspec.Struct, frozen=True):
-    """Gives one queue a position, with the fields of `PackedProgress`. Nodes of 0.6.0 skip the last two."""
+    """Gives one queue a position, with the fields of `PackedProgress`. Nodes of 0.6.0 skip the last three."""
 
     group: str
     partition: bytes
@@ -54,6 +54,8 @@ class _NewPosition(msgspec.Struct, frozen=True):
     pages: list[bytes]
     totals: Totals | None = None
     history: list[LetterEvent] = []
+    is_foreign: bool = False
+    """A client has sent it, so it may not fit the partition."""
 
 
 class Positions:
@@ -84,10 +86,10 @@ class Positions:
         positions = {group: one if isinstance(one, PackedProgress) else PackedProgress(*one) for group, one in found.items()}
         return {LETTERS if is_index(group) else group: one for group, one in positions.items()}
 
-    async def store(self, group: str, partition_id: GroupId, position: PackedProgress, restoring: bool = False) -> None:
+    async def store(self, group: str, partition_id: GroupId, position: PackedProgress, restoring: bool = False, is_foreign: bool = False) -> None:
         """Replace a position. With `restoring`, the topic must still be closed, so that a late call changes nothing. Raises KafkaError."""
         name = index_name(partition_id[:16]) if group == LETTERS else group
-        change = _NewPosition(name, partition_id, restoring, position.end_offset, position.pages, position.totals, position.history)
+        change = _NewPosition(name, partition_id, restoring, position.end_offset, position.pages, position.totals, position.history, is_foreign)
         await self._store.ask(self._peers.leader_of(partition_id), change)
 
     async def _ask(self, group: str, requests: Iterable[_Request]) -> dict[GroupId, Position]:
@@ -132,6 +134,8 @@ class Positions:
     async def _serve_store(self, change: _NewPosition) -> bool:
         position = PackedProgress(change.end_offset, change.pages, change.totals, change.history).unpack()
         queues = self._table.led(self._find(GroupId(change.partition)), change.restoring)
+        if change.is_foreign and position.end_offset > queues.partition.high_watermark:
+            raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, "The position ends after the last record of the partition.")
         code = await called_back(partial(queues.store, change.group, position))
         if code:
             raise KafkaError(code)

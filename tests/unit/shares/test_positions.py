@@ -13,6 +13,7 @@ from broker.partition.runs import Run, RunTable
 from broker.partition.shares import LetterEvent, LetterEventKind, PackedProgress, Progress, Totals
 from broker.shares.operators import positions
 from chronik._jobs.delays import DELIVER_AT
+from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.sharing import Verdict
 from tests.examples import examples
@@ -154,3 +155,39 @@ def test_nodes_send_only_what_the_last_release_reads_until_the_upgrade_is_finali
     assert found[0]["g"].unpack().runs.records == 2
     assert msgspec.msgpack.decode(exchanged["share.positions"][0], type=tuple[str, list[tuple[bytes, int]]])
     assert msgspec.msgpack.decode(exchanged["later.queues"][1], type=tuple[int, str, dict[str, tuple[int, list[bytes]]]])
+
+
+def set_position(bench, position, of_letters=False):
+    packed = position if isinstance(position, bytes) else msgspec.msgpack.encode(position)
+    place = alter.AlterShareGroupOffsetsRequestPartition(partition_index=0, start_offset=0, position=packed)
+    topic = alter.AlterShareGroupOffsetsRequestTopic(topic_name="jobs", partitions=[place])
+    response = bench.ask_coordinator(alter.AlterShareGroupOffsetsRequest(group_id="g", topics=[topic], of_letters=of_letters))
+    return response.error_code or response.responses[0].partitions[0].error_code
+
+
+def pages_of(*runs):
+    table = RunTable()
+    for run in runs:
+        table.put(run)
+    return table.pack()
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_reset_takes_a_whole_position_while_the_group_has_no_members(nodes):
+    bench = worked_off(nodes)
+    position = PackedProgress(4, pages_of(Run(2, 3, deliveries=2)))
+    assert set_position(bench, position) == 0
+    bench.restart()
+    member = bench.join("b")
+    assert member.fetch() | member.fetch() == {2: 3, 4: 1}
+    assert set_position(bench, position) == ErrorCode.NON_EMPTY_GROUP
+
+
+def test_a_position_that_does_not_fit_changes_nothing():
+    bench = worked_off()
+    overlapping = PackedProgress(5, pages_of(Run(1, 3)) + pages_of(Run(2, 4)))
+    for position in (b"text", PackedProgress(5, [b"text"]), PackedProgress(-1, []), PackedProgress(2, pages_of(Run(1, 3))), overlapping):
+        assert set_position(bench, position) == ErrorCode.INVALID_REQUEST
+    assert set_position(bench, PackedProgress(5, []), of_letters=True) == ErrorCode.INVALID_REQUEST
+    assert set_position(bench, PackedProgress(6, [])) == ErrorCode.OFFSET_OUT_OF_RANGE
+    assert (bench.join("b").fetch(), bench.jobs().delayed) == ({1: 2}, 1)

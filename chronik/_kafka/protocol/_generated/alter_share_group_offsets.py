@@ -17,27 +17,30 @@ _S_16siB = Struct(">16siB")
 _S_t = Struct(">?")
 _S_ih = Struct(">ih")
 _S_ihB = Struct(">ihB")
+_S_iq = Struct(">iq")
 _S_iqB = Struct(">iqB")
-_S_iqx = Struct(">iqx")
 _S_q = Struct(">q")
 _S_qqB = Struct(">qqB")
 _S_qqx = Struct(">qqx")
 
 
 class AlterShareGroupOffsetsRequestPartition(Structure):
-    __slots__ = ("partition_index", "start_offset")
+    __slots__ = ("partition_index", "start_offset", "position")
 
     partition_index: int
     start_offset: int
+    position: bytes
 
     def __init__(
         self,
         *,
         partition_index: int = 0,
         start_offset: int = 0,
+        position: bytes = b'',
     ) -> None:
         self.partition_index = partition_index
         self.start_offset = start_offset
+        self.position = position
 
 
 class AlterShareGroupOffsetsRequestTopic(Structure):
@@ -98,7 +101,7 @@ class JobChange(Structure):
 
 
 class AlterShareGroupOffsetsRequest(Message):
-    __slots__ = ("group_id", "topics", "job_changes", "keeps_unfinished")
+    __slots__ = ("group_id", "topics", "job_changes", "keeps_unfinished", "of_letters")
 
     api_key = 91
     min_version = 0
@@ -109,6 +112,7 @@ class AlterShareGroupOffsetsRequest(Message):
     topics: list[AlterShareGroupOffsetsRequestTopic]
     job_changes: list[JobChange]
     keeps_unfinished: bool
+    of_letters: bool
 
     def __init__(
         self,
@@ -117,11 +121,13 @@ class AlterShareGroupOffsetsRequest(Message):
         topics: list[AlterShareGroupOffsetsRequestTopic] = UNSET,
         job_changes: list[JobChange] = UNSET,
         keeps_unfinished: bool = False,
+        of_letters: bool = False,
     ) -> None:
         self.group_id = group_id
         self.topics = [] if topics is UNSET else topics
         self.job_changes = [] if job_changes is UNSET else job_changes
         self.keeps_unfinished = keeps_unfinished
+        self.of_letters = of_letters
 
 
 class AlterShareGroupOffsetsResponsePartition(Structure):
@@ -201,11 +207,39 @@ def _decode_alter_share_group_offsets_request_partition_list_v0(buffer, position
     for _ in range(count):
         partition_index, start_offset, _tags = _S_iqB.unpack_from(buffer, position)
         position += 13
+        position_ = b''
         if _tags:
-            position = skip_tagged_fields(buffer, position - 1, size)
+            if _tags > 127:
+                _tags, position = read_uvarint(buffer, position - 1)
+            if _tags * 2 > size - position:
+                raise too_many("AlterShareGroupOffsetsRequestPartition's tagged fields", position, _tags, size - position)
+            for _ in range(_tags):
+                _tag, position = read_uvarint(buffer, position)
+                _length, position = read_uvarint(buffer, position)
+                _tag_end = position + _length
+                if _tag_end > size:
+                    raise truncated("AlterShareGroupOffsetsRequestPartition's tagged fields", position, _length, size - position)
+                if _tag == 10000:
+                    _n = buffer[position]
+                    position += 1
+                    if _n > 127:
+                        _n, position = read_uvarint(buffer, position - 1)
+                    if _n:
+                        _end = position + _n - 1
+                        if _end > size:
+                            raise truncated("AlterShareGroupOffsetsRequestPartition.position", position, _n - 1, size - position)
+                        position_ = buffer[position:_end]
+                        position = _end
+                    else:
+                        raise bad_length("AlterShareGroupOffsetsRequestPartition.position", position, -1)
+                    if position != _tag_end:
+                        raise bad_tag("AlterShareGroupOffsetsRequestPartition.position", position, _tag_end)
+                else:
+                    position = _tag_end
         item = _new(AlterShareGroupOffsetsRequestPartition)
         item.partition_index = partition_index
         item.start_offset = start_offset
+        item.position = position_
         append(item)
     return items, position
 
@@ -344,6 +378,7 @@ def _decode_alter_share_group_offsets_request_v0(buffer, position, size):
     position += 1
     job_changes = []
     keeps_unfinished = False
+    of_letters = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -374,6 +409,11 @@ def _decode_alter_share_group_offsets_request_v0(buffer, position, size):
                 position += 1
                 if position != _tag_end:
                     raise bad_tag("AlterShareGroupOffsetsRequest.keeps_unfinished", position, _tag_end)
+            elif _tag == 10002:
+                of_letters = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("AlterShareGroupOffsetsRequest.of_letters", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(AlterShareGroupOffsetsRequest)
@@ -381,12 +421,31 @@ def _decode_alter_share_group_offsets_request_v0(buffer, position, size):
     item.topics = topics
     item.job_changes = job_changes
     item.keeps_unfinished = keeps_unfinished
+    item.of_letters = of_letters
     return item, position
 
 
 def _encode_alter_share_group_offsets_request_partition_list_v0(out, items):
-    _pack = _S_iqx.pack
-    out += b"".join([_pack(item.partition_index, item.start_offset) for item in items])
+    for item in items:
+        out += _S_iq.pack(item.partition_index, item.start_offset)
+        if item.position != b'':
+            _count = 0
+            _section = bytearray()
+            if item.position != b'':
+                _count += 1
+                _body = bytearray()
+                _raw = item.position
+                _n = len(_raw) + 1
+                if _n < 128:
+                    _body.append(_n)
+                else:
+                    write_uvarint(_body, _n)
+                _body += _raw
+                write_tag(_section, 10000, _body)
+            write_uvarint(out, _count)
+            out += _section
+        else:
+            out.append(0)
 
 
 def _encode_alter_share_group_offsets_request_topic_list_v0(out, items):
@@ -458,7 +517,7 @@ def _encode_alter_share_group_offsets_request_v0(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_alter_share_group_offsets_request_topic_list_v0(out, _items)
-    if item.job_changes or item.keeps_unfinished:
+    if item.job_changes or item.keeps_unfinished or item.of_letters:
         _count = 0
         _section = bytearray()
         if item.job_changes:
@@ -478,6 +537,11 @@ def _encode_alter_share_group_offsets_request_v0(out, item):
             _body = bytearray()
             _body += _S_t.pack(item.keeps_unfinished)
             write_tag(_section, 10001, _body)
+        if item.of_letters:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.of_letters)
+            write_tag(_section, 10002, _body)
         write_uvarint(out, _count)
         out += _section
     else:
