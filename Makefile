@@ -263,6 +263,10 @@ sim: $(STAMP)
 sim-long: $(STAMP)
 	$(SIM) --seeds $(or $(SEEDS),1000)
 
+# Let the seeded operator try the table of docs/operations/jobs-and-operations.md on real nodes. SEEDS=7 or SEEDS=0-49.
+operator: $(STAMP)
+	OPERATOR_SEEDS=$(or $(SEEDS),0-49) $(BIN)/python -m pytest -v tests/integration/test_queue_operations.py -k follows_the_table
+
 # Break one rule at a time, and check that the simulator notices.
 mutants: $(STAMP)
 	$(BIN)/python -m tests.simulation.mutants
