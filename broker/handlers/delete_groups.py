@@ -11,7 +11,7 @@ from broker.serving.groups import coordinator
 from broker.serving.permissions import Each, Need, Rule
 from broker.serving.routes import Reply, replying
 from broker.serving.services import Services
-from broker.shares.reports.unread import topics_by_named_group
+from broker.shares.reports.unread import deleted_topics_by_named_group, topics_by_named_group
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.delete_groups import DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse
 from chronik._kafka.security.acls import Operation, Resource
@@ -39,7 +39,7 @@ def handle(services: Services, request: Request, body: DeleteGroupsRequest, repl
         except KafkaError as error:
             failed(group_id, error)
 
-    named = topics_by_named_group(services.broker.image)
+    named = {*topics_by_named_group(services.broker.image), *deleted_topics_by_named_group(services.broker.image)}
     if not names:
         reply(DeleteGroupsResponse())
     for group_id in names:

@@ -197,6 +197,12 @@ class ImageBuilder:
         topic = self._writable("trash").pop(record.topic_id).topic
         self._put_topic(replace(topic, first_epoch=max(topic.first_epoch, record.first_epoch)))
 
+    def _trashed_config_removed(self, record: r.TrashedConfigRemoved) -> None:
+        check(record.topic_id in self._state["trash"], f"record of __meta for a topic that does not exist: {record}")
+        trashed = self._state["trash"][record.topic_id]
+        topic = replace(trashed.topic, configs=_changed(trashed.topic.configs, record.key, None))
+        self._writable("trash")[record.topic_id] = TrashedTopic(topic, trashed.deleted_ms)
+
     def _topic_renamed(self, record: r.TopicRenamed) -> None:
         topic = self._topic(record.topic_id, record)
         del self._writable("topics")[topic.name]
@@ -417,6 +423,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.TopicDeleted: ImageBuilder._topic_deleted,
     r.TopicTrashed: ImageBuilder._topic_trashed,
     r.TopicRestored: ImageBuilder._topic_restored,
+    r.TrashedConfigRemoved: ImageBuilder._trashed_config_removed,
     r.TopicRenamed: ImageBuilder._topic_renamed,
     r.EpochsRetired: ImageBuilder._epochs_retired,
     r.DeletionConfirmed: ImageBuilder._deletion_confirmed,

@@ -112,6 +112,13 @@ class TopicRestored(RecordBase, frozen=True, omit_defaults=True):
     first_epoch: int = 0
 
 
+class TrashedConfigRemoved(RecordBase, frozen=True, omit_defaults=True):
+    """A deleted topic loses a setting, and will be restored without it."""
+
+    topic_id: bytes
+    key: str
+
+
 class TopicRenamed(RecordBase, frozen=True, omit_defaults=True):
     """The topic had `former_name` until `renamed_ms`, a wall-clock time. `replaced`: a restore has taken that name, and the topic is read-only."""
 
@@ -372,6 +379,7 @@ Record = (
     | TopicDeleted
     | TopicTrashed
     | TopicRestored
+    | TrashedConfigRemoved
     | TopicRenamed
     | EpochsRetired
     | DeletionConfirmed

@@ -26,7 +26,7 @@ from broker.metadata.operations.restores import MarkRestoreWhole, StartRestore
 from broker.metadata.operations.tasks import BeginMoves, CancelTask, EndTask, LimitTask, StartTask
 from broker.metadata.operations.tokens import CreateToken, SetTokenExpiry
 from broker.metadata.operations.topics import ConfirmDeletion, CreatePartitions, CreateTopics, DeleteTopics, NewTopic, PartitionsSpec, TopicKey
-from broker.metadata.operations.trash import EmptyTrash, RestoreTopic
+from broker.metadata.operations.trash import EmptyTrash, RestoreTopic, UnsetTrashedConfig
 from broker.metadata.operations.upgrade import FinalizeUpgrade
 from broker.metadata.operations.users import AlterCredentials
 from broker.settings.broker import AUTHORIZER, KEEP_DELETED
@@ -426,6 +426,7 @@ Operation = (
     | AlterCredentials
     | RestoreTopic
     | EmptyTrash
+    | UnsetTrashedConfig
     | CreateAcls
     | DeleteAcls
     | UseRanges

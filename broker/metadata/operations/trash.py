@@ -6,8 +6,9 @@ The time is over when the leader of `__meta` says so (`node.deleted_topics`). On
 from __future__ import annotations
 
 from broker.metadata import records as r
+from broker.metadata.builder import RESOURCE_TOPIC
 from broker.metadata.image import TopicImage
-from broker.metadata.levels import TRASH
+from broker.metadata.levels import RELEASE_0_7, TRASH, check_finalized
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.epochs import first_epoch, retire_epochs
 from broker.metadata.operations.operation import OperationBase
@@ -68,6 +69,22 @@ class RestoreTopic(OperationBase, frozen=True, omit_defaults=True):
                 delete_data(draft, present)
         draft.add(r.TopicRestored(topic.topic_id, topic.name, first_epoch(draft.image, topic.name, topic.topic_id)))
         draft.reset_load()
+        return OperationResult()
+
+
+class UnsetTrashedConfig(OperationBase, frozen=True, omit_defaults=True):
+    """Remove a setting from a deleted topic, also if that has just been restored."""
+
+    topic_id: bytes
+    key: str
+
+    def execute(self, draft: Draft) -> OperationResult:
+        image = draft.image
+        check_finalized(image, RELEASE_0_7, "A change of a deleted topic")
+        if self.topic_id in image.trash:
+            draft.add(r.TrashedConfigRemoved(self.topic_id, self.key))
+        elif self.topic_id in image.topics_by_id:
+            draft.add(r.ConfigChanged(RESOURCE_TOPIC, image.topics_by_id[self.topic_id].name, self.key))
         return OperationResult()
 
 

@@ -106,13 +106,16 @@ class ShareContext:
         """Return whether a member of the group has lately met the node's limit of sessions."""
         return group in self._refused_ms and self.clock.now_ms() - self._refused_ms[group] < BLOCKED.expires_ms
 
-    def report(self, kind: Trouble, text: str, subject: str, *arguments: object, count: int = 1) -> None:
-        """Log a warning, and show it in health or with its group. `subject` is the first argument of `text`."""
+    def report(self, kind: Trouble, text: str, subject: str, *arguments: object, count: int = 1, topic_id: bytes = b"") -> None:
+        """Log a warning, and show it in health or with its group. `subject` is the first argument of `text`.
+
+        The kinds `OF_APPLICATIONS` need the `topic_id` of the topic that `text` names. They are shown only while it exists.
+        """
         reason = text % (subject, *arguments)
         self.troubles.report(kind, reason, subject, count)
         if kind in OF_APPLICATIONS:
             self.troubles.clear(kind, subject)  # the metric has counted it
-            self.problems.report(subject, kind, reason, self.clock.now_ms())
+            self.problems.report(subject, kind, topic_id, reason, self.clock.now_ms())
         self.warn(text, subject, *arguments)
 
     def report_loss(self, group: str, partition: Partition, reason: str, count: int) -> None:

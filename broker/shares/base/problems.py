@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from typing import NamedTuple
 
 import msgspec
@@ -27,12 +28,14 @@ class GroupProblems:
     """Remembers the problems that the leaders on one node have found, until they expire."""
 
     def __init__(self) -> None:
-        self._cases: dict[str, dict[Trouble, _Case]] = {}
-        """This is ordered by each group's latest report, the oldest first."""
+        self._cases: dict[str, dict[tuple[Trouble, bytes], _Case]] = {}
+        """A case has a kind and the id of a topic. Groups and cases are ordered by their latest report, the oldest first."""
 
-    def report(self, group: str, kind: Trouble, reason: str, now_ms: int) -> None:
+    def report(self, group: str, kind: Trouble, topic_id: bytes, reason: str, now_ms: int) -> None:
+        """`topic_id` is that of the topic that the reason names."""
         cases = self._current(group, now_ms)
-        cases[kind] = _Case(reason, cases[kind].first_ms if kind in cases else now_ms, now_ms)
+        earlier = cases.pop((kind, topic_id), None)
+        cases[kind, topic_id] = _Case(reason, now_ms if earlier is None else earlier.first_ms, now_ms)
         self._cases.pop(group, None)
         self._cases[group] = cases
         if len(self._cases) > SUBJECTS_MAX:
@@ -41,9 +44,15 @@ class GroupProblems:
     def forget(self, group: str) -> None:
         self._cases.pop(group, None)
 
-    def of(self, group: str, now_ms: int) -> tuple[GroupProblem, ...]:
-        cases = self._current(group, now_ms).items()
-        return tuple(GroupProblem(kind.code, case.reason, kind.action) for kind, case in cases if case.last_ms - case.first_ms >= kind.after_ms)
+    def of(self, group: str, topic_ids: Container[bytes], now_ms: int) -> tuple[GroupProblem, ...]:
+        """Return the latest problem of each kind in the topics that exist."""
+        latest = {}
+        for (kind, topic_id), case in self._current(group, now_ms).items():
+            has_lasted = case.last_ms - case.first_ms >= kind.after_ms
+            if has_lasted and topic_id in topic_ids:
+                latest[kind] = GroupProblem(kind.code, case.reason, kind.action)
+        return tuple(latest.values())
 
-    def _current(self, group: str, now_ms: int) -> dict[Trouble, _Case]:
-        return {kind: case for kind, case in self._cases.get(group, {}).items() if now_ms - case.last_ms < kind.expires_ms}
+    def _current(self, group: str, now_ms: int) -> dict[tuple[Trouble, bytes], _Case]:
+        cases = self._cases.get(group, {}).items()
+        return {(kind, topic_id): case for (kind, topic_id), case in cases if now_ms - case.last_ms < kind.expires_ms}

@@ -108,7 +108,8 @@ class DeadLetterWriter:
                 await self._append.ask(self._cluster.peers.leader_of(target), (target, letters.batch))
                 context.counts["dead_lettered"] += letters.count
             if letters.emptied:
-                context.report(EMPTIED, "share group %r has written a dead letter without its value: it is too large for %s", queue.group, topic.name)
+                text = "share group %r has written a dead letter without its value: it is too large for %s"
+                context.report(EMPTIED, text, queue.group, topic.name, topic_id=topic.topic_id)
             stop = letters.stop
         if queue.open:
             _finish(queue, [range(run.first, min(run.stop, stop)) for run in runs if run.first < stop])

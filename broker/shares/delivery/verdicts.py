@@ -70,4 +70,5 @@ def _maybe_report_late(queue: Queue, refusal: KafkaError) -> None:
     """A member whose lock has expired still lives, so its work was too slow. The job is done again, and its worker may never notice."""
     if queue.has_expired_locks and refusal.code == ErrorCode.INVALID_RECORD_STATE:
         text = "share group %r finishes jobs of %s-%d after their locks of %d ms have expired; they are delivered again, and at last given up"
-        queue.context.report(EXPIRED, text, queue.group, queue.partition.topic, queue.partition.index, queue.settings().lock_ms)
+        partition = queue.partition
+        queue.context.report(EXPIRED, text, queue.group, partition.topic, partition.index, queue.settings().lock_ms, topic_id=partition.topic_id)

@@ -50,5 +50,6 @@ def _from_batch(group: str, loader: Loader, batch: OpenBatch | None, first: int,
         with suppress(IndexError, ValueError):
             return batch.keys(first, stop)
     text = "share group %r gets offset %d of %s-%d and the rest of its batch in any order: the batch is damaged or too large to read its keys"
-    loader.context.report(UNORDERED, text, group, first, loader.partition.topic, loader.partition.index, count=stop - first)
+    partition = loader.partition
+    loader.context.report(UNORDERED, text, group, first, partition.topic, partition.index, count=stop - first, topic_id=partition.topic_id)
     return [NO_KEY] * (stop - first)

@@ -351,4 +351,5 @@ class KeyScheduler(Scheduler):
         if longest.records:
             why = f"{self.key_queues.waiting} wait for their keys, {longest.records} of them for the key of the record at offset {longest.offset}"
         text = "share group %r gets no new records of %s-%d: %s"
-        self._context.report(KEY_LIMIT, text, self._group, self._loader.partition.topic, self._loader.partition.index, why)
+        partition = self._loader.partition
+        self._context.report(KEY_LIMIT, text, self._group, partition.topic, partition.index, why, topic_id=partition.topic_id)

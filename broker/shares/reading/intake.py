@@ -115,5 +115,6 @@ class Intake:
             self._ledger.totals.unreadable_times += count
             self._context.counts["unreadable_time"] += count
             text = "share group %r gets offset %d of %s-%d at once, because its %s cannot be read: %s"
-            self._context.report(UNREADABLE, text, self._group, offset, self._partition.topic, self._partition.index, DELIVER_AT, why, count=count)
+            arguments = offset, self._partition.topic, self._partition.index, DELIVER_AT, why
+            self._context.report(UNREADABLE, text, self._group, *arguments, count=count, topic_id=self._partition.topic_id)
         return bool(count)

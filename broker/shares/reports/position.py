@@ -76,7 +76,7 @@ def position_of(queue: Queue) -> Position:
         obstacle=obstacle,
         long_running_offset=_long_running_offset(queue, settings.lock_ms, now_ms),
         repeated=ledger.repeated,
-        problems=context.problems.of(queue.group, now_ms),
+        problems=context.problems.of(queue.group, context.image().topics_by_id, now_ms),
         has_blocked_key=blocked_ms > stalled_ms + queue.call_timeout_ms,
         key_obstacle="" if queue.scheduler.rule is None else queue.scheduler.rule.obstacle,
     )

@@ -17,8 +17,17 @@ from broker.shares.reports.position import Position
 
 
 def topics_by_named_group(image: MetadataImage) -> Mapping[str, list[TopicImage]]:
+    return _by_named_group(image.topics.values())
+
+
+def deleted_topics_by_named_group(image: MetadataImage) -> Mapping[str, list[TopicImage]]:
+    """These can be restored, and would then have jobs of the group again."""
+    return _by_named_group(one.topic for one in image.trash.values())
+
+
+def _by_named_group(topics: Iterable[TopicImage]) -> Mapping[str, list[TopicImage]]:
     found: dict[str, list[TopicImage]] = {}
-    for topic in image.topics.values():
+    for topic in topics:
         if TOPIC_GROUP in topic.configs and named_group(topic):
             found.setdefault(named_group(topic), []).append(topic)
     return found

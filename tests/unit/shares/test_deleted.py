@@ -178,6 +178,36 @@ def test_a_deleted_topic_rests_and_comes_back_with_each_job(restarts):
     assert set(member.fetch() | member.fetch() | member.fetch()) == {2, 3, 4}
 
 
+@pytest.mark.parametrize("has_run", [True, False])
+def test_a_restored_topic_is_not_held_by_a_group_that_was_deleted_meanwhile(has_run):
+    bench = Bench(HOLD, {TOPIC_GROUP: "g", **SHORT}, FREQUENT)
+    bench.produce(2)
+    if has_run:
+        visit(bench, "g")
+    trash(bench)
+    assert [delete_group(bench), delete_group(bench)] == [0, ErrorCode.GROUP_ID_NOT_FOUND]
+    bench.process.crash("none")
+    bench.process.start()
+    bench.until(lambda: bench.process.serving)
+    submit(bench, RestoreTopic("jobs"))
+    assert bench.process.image.topics["jobs"].configs == SHORT
+    bench.until(lambda: bench.partition().log_start_offset == 2)
+    assert "g" not in bench.process.member.consumer_lag.groups
+
+
+def test_a_group_has_no_problem_with_a_deleted_topic():
+    bench = Bench()
+    bench.create("other", {TOPIC_GROUP: "g"})
+    bench.wait(5_000)
+    bench.result(lambda done: bench.process.member.shares.table.led(bench.partition("other")).reset("g", 0, done))
+    bench.produce(1, {0: ((DELIVER_AT, b"soon"),)})
+    visit(bench, "g")
+    assert "jobs-0" in bench.watched().problems[0].reason
+    trash(bench)
+    watched = bench.watched()
+    assert [one.topic for one in watched.partitions] == ["other"] and not watched.problems
+
+
 def test_the_jobs_of_a_topic_that_is_gone_count_as_lost(caplog):
     caplog.set_level(logging.INFO, "chronik_cluster")
     bench = with_each_state()
