@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
 from chronik._jobs.client.group_setup import own_settings, remove_settings
 from chronik._jobs.client.losses import group_losses
 from chronik._jobs.client.provisioning import UNREAD_RETENTION_MS
@@ -9,6 +11,7 @@ from chronik._jobs.settings import TOPIC_GROUP
 from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, ignoring
+from chronik._kafka.errors import ErrorCode
 from cli.ctl.command import Answer, CommandError, Exit, Session
 from cli.ctl.consequences import confirm_losses
 from cli.ctl.output import counted
@@ -19,7 +22,9 @@ def delete_group(session: Session, client: Client, group: str, with_settings: bo
     field = confirm_losses(session, losses, f"Delete group {group} with its offsets?", yes, always_asks=True)
     if with_settings:
         remove_settings(client, group, validate_only=True)
-    groups.delete(client, group)
+    has_settings_to_remove = with_settings and own_settings(client, group)
+    with ignoring(ErrorCode.GROUP_ID_NOT_FOUND) if has_settings_to_remove else nullcontext():  # an earlier deletion may have left them
+        groups.delete(client, group)
     text = [f"deleted group {group}"]
     if with_settings:
         remove_settings(client, group)

@@ -62,18 +62,26 @@ def _reset_queue(session: Session, client: Client, request: ResetRequest, curren
     if request.keep_unfinished and counts["dropped_jobs"]:
         raise CommandError(Exit.FAILED, f"nothing was changed: {CANNOT_KEEP}, and for a user who may read the topics")
     if not request.dry_run:
-        confirm_consequences(session, plan.loss_lines(), f"Reset group {name}?", request.yes, always_asks=False)
+        confirm_consequences(session, _consequences(plan), f"Reset group {name}?", request.yes, always_asks=False)
         share_groups.reset(client, name, new, plan.keeps_unfinished)
     rows = [row | plan.counts((row["topic"], row["partition"])) for row in _rows(current, new)]
     lines = [*table(rows, OF_QUEUES), "", *_job_lines(plan), *(plan.loss_lines() if request.dry_run else ()), _result(request, len(rows))]
     return Answer({"group": name, "dry_run": request.dry_run, "partitions": rows, **counts, "exact": plan.is_exact}, lines)
 
 
+def _consequences(plan: ResetPlan) -> list[str]:
+    """A replay is meant to repeat jobs. A skip does so, too, if finished jobs lie after its new offsets."""
+    return plan.loss_lines() + ([] if plan.is_replay else _repeat_lines(plan))
+
+
+def _repeat_lines(plan: ResetPlan) -> list[str]:
+    repeated = plan.counts()["repeated_jobs"]
+    return [f"this repeats {'' if plan.is_exact else 'up to '}{counted(repeated, 'finished job')}"] if repeated else []
+
+
 def _job_lines(plan: ResetPlan) -> list[str]:
     counts = plan.counts()
-    lines = []
-    if counts["repeated_jobs"]:
-        lines.append(f"this repeats {'' if plan.is_exact else 'up to '}{counted(counts['repeated_jobs'], 'finished job')}")
+    lines = _repeat_lines(plan)
     if counts["kept_jobs"]:
         lines.append(f"this keeps {counted(counts['kept_jobs'], 'unfinished job')} before the new offsets; --drop-unfinished cancels them")
     return lines

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, Session, command, usage
+from cli.ctl.consequences import confirm_losses
 
 app = typer.Typer(help="Copy another cluster, with every offset kept.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -146,7 +147,11 @@ def delete(
     yes: YesFlag = False,
 ) -> Answer:
     """Delete a mirror. Promoted topics stay."""
+    losses = {}
     if delete_topics:
-        session.confirm(f"Delete mirror {name}, and its topics here that are not promoted?", yes)
-    found = session.admin().post("/admin/mirrors/delete", {"name": name, "delete_topics": delete_topics})
+        from cli.ctl.node_losses import mirror_losses
+
+        question = f"Delete mirror {name}, and its topics here that are not promoted?"
+        losses = confirm_losses(session, mirror_losses(session, name), question, yes, always_asks=True)
+    found = session.admin().post("/admin/mirrors/delete", {"name": name, "delete_topics": delete_topics}) | losses
     return Answer(found, [f"deleted mirror {name}", *(f"deleted topic {topic}" for topic in found["deleted_topics"])])

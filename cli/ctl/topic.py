@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
-from urllib.parse import urlencode
+from typing import Annotated, Any
 
 import typer
 
 from chronik._values.size import size_text
 from cli.ctl import complete
-from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, CommandError, Session, command, pairs, usage
+from cli.ctl.command import ADMIN_CHANGE, BOTH, KAFKA, WATCH, Answer, Session, command, pairs, usage
 from cli.ctl.config import change_settings, warn_of_unknown
 from cli.ctl.consequences import Yes, confirm_consequences, confirm_losses
 from cli.ctl.output import counted, table
-
-if TYPE_CHECKING:
-    from chronik._jobs.reports import JobLosses
 
 app = typer.Typer(help="Manage topics.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -197,22 +193,12 @@ def undelete(
     wanted = {"name": name, **({"topic_id": topic_id} if topic_id else {}), **({"replace": True} if replace else {})}
     losses = {}
     if replace:
-        losses = confirm_losses(session, _counted_by_node(session, name), f"Replace the present topic {name}?", yes, always_asks=False)
+        from cli.ctl.node_losses import topic_losses
+
+        losses = confirm_losses(session, topic_losses(session, [name]), f"Replace the present topic {name}?", yes, always_asks=False)
     row = session.admin().post("/admin/topics/undelete", wanted) | losses
     lines = [f"restored topic {name}: {counted(row['partitions'], 'partition')}"]
     if away := row.get("without_leader"):
         text = f"partitions {', '.join(map(str, away))} have no leader yet, because most of their replicas are away or lost"
         lines.append(f"{text}; `chronik health` names the nodes to start")
     return Answer(row, lines)
-
-
-def _counted_by_node(session: Session, topic: str) -> JobLosses:
-    """Return what the deletion of a topic drops, for a command that has only the admin API."""
-    import msgspec
-
-    from chronik._jobs.reports import JobLosses
-
-    try:
-        return msgspec.convert(session.admin().get(f"/admin/jobs/losses?{urlencode({'topic': topic}, errors='replace')}"), JobLosses)
-    except CommandError as error:
-        return JobLosses(0, 0, [], [str(error)])

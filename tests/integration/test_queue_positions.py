@@ -121,6 +121,12 @@ def test_a_skip_warns_of_the_jobs_that_it_cancels(cluster):
     assert "no share group" in ctl(cluster, "group reset readers --to-latest --keep-unfinished", code=2)
 
 
+def test_a_skip_warns_of_the_jobs_that_it_repeats(cluster):
+    Queue(cluster, "shifted").create().work("a", "b", "c")
+    done = kraft_ctl(cluster, *["group", "reset", "shifted", "--by", "1"])
+    assert done.returncode == 0 and "this drops 1 unfinished job" in done.stderr and "warning: this repeats 3 finished jobs" in done.stderr
+
+
 def test_the_restore_of_a_group_or_topic_counts_the_jobs_that_it_repeats_and_drops(cluster):
     queue = Queue(cluster, "restored").create()
     queue.work("a")
@@ -255,3 +261,24 @@ def test_the_restore_of_a_cluster_first_says_what_becomes_of_its_jobs(tmp_path, 
 def lags_of(cluster, group):
     with Client(parse_servers(cluster.bootstrap), 60) as client:
         return [one.lag for one in share_groups.positions(client, group).values()]
+
+
+def test_the_deletion_of_a_mirror_counts_the_jobs_of_its_copies(cluster, tmp_path):
+    Queue(cluster, "abandoned").create().work("a", "bad")
+    with with_bucket(tmp_path, 1) as target:
+        ctl(target, f"mirror create old --from {cluster.bootstrap} --topics abandoned,dlq.abandoned")
+        wait_until("the delayed jobs", lambda: lags_of(target, "abandoned") == [2])
+        output = ctl(target, "mirror delete old --delete-topics", code=2)
+        assert "this drops 2 unfinished jobs of group abandoned in abandoned" in output
+        assert data(target, "mirror delete old --delete-topics --yes")["losses"]["unfinished_jobs"] == 2
+        ctl(target, "mirror delete old --delete-topics --yes", code=4)
+
+
+def test_an_undelete_counts_the_letters_of_the_topic_that_it_replaces(cluster):
+    ctl(cluster, "config set broker all chronik.topic.undelete.ms=600000")
+    create(cluster, "dlq.undeleted", {})
+    ctl(cluster, "topic delete dlq.undeleted --yes")
+    Queue(cluster, "undeleted").create().work("bad1", "bad2", "bad3")
+    losses = data(cluster, "topic undelete dlq.undeleted --replace")["losses"]
+    assert (losses["unfinished_jobs"], losses["open_letters"], losses["uncounted"]) == (0, 3, [])
+    ctl(cluster, "config unset broker all chronik.topic.undelete.ms")

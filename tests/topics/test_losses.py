@@ -107,6 +107,14 @@ async def test_letters_that_have_outlived_their_group_can_be_discarded(shop):
     assert "discarded 2 jobs" in ctl(shop, "jobs bill discard --topic dlq.bill --yes")
 
 
+async def test_the_settings_of_a_deleted_group_can_be_deleted_later(shop):
+    ctl(shop, "group delete bill --yes")
+    ctl(shop, "group delete bill --yes", code=Exit.NOT_FOUND)
+    ctl(shop, "group delete bill --settings --yes")
+    assert settings(shop, "group", "bill") == settings(shop, "group", "never-configured")
+    ctl(shop, "group delete bill --settings --yes", code=Exit.NOT_FOUND)
+
+
 def test_a_group_that_has_never_run_is_counted_and_can_be_deleted(kafka):
     orders.send("a")
     ctl(kafka, "config set topic orders share.group.id=bill")
