@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Annotated, Any
 
 import typer
@@ -192,6 +193,8 @@ def resend(
     if done.missing:
         text.append(f"left out {counted(len(done.missing), 'letter')}: the record is deleted, or the group no longer reads its topic")
     text += [f"dry run: would be {remark}" if dry_run else remark for remark in done.remarks()]
+    if done.unsure:
+        text.append(f"to force them: chronik jobs {shlex.quote(name)} resend --force")
     left_open = [*done.missing, *done.unsure]
     data = {"group": name, "topic": topic, "dry_run": dry_run, "sent": done.count, "missing": [one._asdict() for one in left_open]}
     return Answer(data | {"replaced": done.replaced}, text, Exit.FAILED if left_open else Exit.OK)

@@ -50,8 +50,9 @@ class Resent:
         if self.replaced:
             remarks.append(f"discarded as replaced, because the key has a newer value: {self.replaced}")
         if self.unsure:
-            advice = "discard them, or send them with `chronik jobs GROUP resend --force`"
-            remarks.append(f"left open, because a newer value of the key may have been deleted: {len(self.unsure)}; {advice}")
+            remarks.append(
+                f"left open, because a newer value of the key may have been deleted: {len(self.unsure)}; discard them, or let `chronik jobs` resend them by force"
+            )
         return remarks
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from chronik._jobs import dead_letters
+from chronik._jobs import dead_letters, settings
 from chronik._jobs.headers import HEADERS, Way, passed_on
 from chronik._kafka.records.reader import Record
 
@@ -34,6 +34,7 @@ def is_module(name):
 def test_each_header_in_the_source_is_in_the_list():
     files = [file for place in WRITERS for file in (*(ROOT / place).rglob("*.py"), ROOT / place) if file.is_file() and file.name != "headers.py"]
     found = {name for file in files for name in names_in(file) if not is_module(name)}
+    found -= {settings.RETENTION_PAUSE}  # a setting of topics
     found |= {dead_letters.HEADER_PREFIX + name for name in dead_letters.Origin._fields}
     assert found == set(HEADERS), "say in chronik/_jobs/headers.py in which ways a new header passes on"
 
