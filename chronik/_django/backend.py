@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import threading
+import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
@@ -16,12 +17,15 @@ from django.utils import timezone
 from chronik._clock import monotonic, wall_time
 from chronik._django import api
 from chronik._django.finding import UnknownTaskError, find_task
-from chronik._django.options import Options
+from chronik._django.options import Options, check_entry
 from chronik._formats.tasks import TASK_HEADER, DjangoCall
 from chronik._topics.errors import SendError, TopicError
 from chronik._topics.ids import new_id
 
 log = logging.getLogger("chronik")
+RECONNECT_S = 0.25
+ARGUMENTS_BYTES_MAX = 1_000_000
+"""A topic accepts 1 MiB by default. The rest is room for the headers, and for the traceback of a dead letter."""
 
 
 class _Outage(threading.local):
@@ -42,6 +46,7 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
     supports_async_task = True
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
+        check_entry(alias, params)
         super().__init__(alias, params)
         self.checked = Options(alias, self.queues, self.options)
 
@@ -62,7 +67,7 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
     def _sender(self, result: Any) -> Callable[..., None]:
         """The id is also the key, by which operators find a job."""
         task = result.task
-        call = DjangoCall(task.module_path, _through_json(result.args), _through_json(result.kwargs))
+        call = _call_of(result)
         try:
             find_task(call)
         except UnknownTaskError as error:
@@ -97,7 +102,7 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
             raise SendError("the cluster has not answered for an earlier task of this commit")
         began_s = monotonic()
         try:
-            send()
+            _send_when_reachable(send, began_s + self.checked.send_timeout_s)
         except SendError:
             if monotonic() - began_s > self.checked.send_timeout_s / 2:
                 _outage.gave_up_s = monotonic()
@@ -107,9 +112,27 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
         api.signals.task_enqueued.send_robust(type(self), task_result=result)
 
 
-def _through_json(value: object) -> Any:
-    """Return a copy as the task will get it. Raises ValueError for NaN, and for a text that is not Unicode."""
-    return json.loads(json.dumps(value, allow_nan=False, ensure_ascii=False).encode())
+def _send_when_reachable(send: Callable[..., None], deadline_s: float) -> None:
+    """A process that has never reached the cluster fails at once, to show a wrong URL. But web servers start processes during an outage, too."""
+    while True:
+        try:
+            return send()
+        except SendError as error:
+            can_repeat = error._found_no_broker and not error.may_be_stored
+            if not can_repeat or monotonic() + RECONNECT_S >= deadline_s:
+                raise
+        time.sleep(RECONNECT_S)
+
+
+def _call_of(result: Any) -> DjangoCall:
+    """Return the call with a copy of the arguments, as the task will get them. Raises ValueError for NaN, and for a text that is not Unicode."""
+    name = result.task.module_path
+    encoded = json.dumps([result.args, result.kwargs], allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
+    if len(encoded) > ARGUMENTS_BYTES_MAX:
+        advice = "store the data in a model or a file, and pass its id"
+        raise api.InvalidTask(f"the arguments of {name} take {len(encoded):,} bytes, but may take {ARGUMENTS_BYTES_MAX:,}; {advice}")
+    args, kwargs = json.loads(encoded)
+    return DjangoCall(name, args, kwargs)
 
 
 def _in_transaction() -> list[Any]:

@@ -15,11 +15,11 @@ from chronik._formats.tasks import DjangoCall
 
 
 class UnknownTaskError(LookupError):
-    """This version of the code has no task with that name, or its task takes other arguments."""
+    """This version of the code has no task with that name, cannot import it, or its task takes other arguments."""
 
 
 def find_task(call: DjangoCall) -> Any:
-    """Return the Task. Raises UnknownTaskError, and whatever the import of its module raises."""
+    """Return the Task. Raises UnknownTaskError."""
     module, _, name = call.task.rpartition(".")
     task: Any = _names_in(module).get(name)
     if not issubclass(type(task), api.base.Task):  # isinstance would evaluate a lazy object
@@ -41,10 +41,10 @@ def _names_in(module: str) -> dict[str, object]:
         raise UnknownTaskError(f"the module {module} belongs to no installed app; import it first, as in: chronik run chronik.django {module}")
     try:
         return vars(import_module(module))
-    except ModuleNotFoundError as error:
-        if f"{module}.".startswith(f"{error.name}."):
+    except Exception as error:
+        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
             raise UnknownTaskError(f"there is no module {module}") from None
-        raise
+        raise UnknownTaskError(f"the import of {module} has failed with {type(error).__name__}: {error}") from error
 
 
 def _own_packages() -> set[str]:

@@ -17,6 +17,7 @@ from chronik._topics.topic import Topic
 
 SEND_TIMEOUT_S = 20
 """It is below the 30 s after which gunicorn kills a request, so a task that was not stored is still logged."""
+_OF_ENTRY = ("BACKEND", "QUEUES", "OPTIONS")
 _OF_HANDLER = ("attempts", "backoff", "max_backoff", "timeout", "rate", "concurrency")
 _OF_BACKEND = ("queues", "outbox", "url", "prefix", "send_timeout")
 _HANDLER_DEFAULTS = {"attempts": 1}
@@ -64,6 +65,16 @@ class Options:
         for queue in queues:
             _check_names(self._by_queue.get(queue, {}), f"queue {queue}", _OF_HANDLER)
             self.decorator(queue)  # checks the values
+
+
+def check_entry(alias: str, entry: Mapping[str, Any]) -> None:
+    """Raise ImproperlyConfigured for the slips that Django lets pass: it ignores other keys, and takes a text for a list of letters."""
+    if isinstance(entry.get("QUEUES"), str):
+        raise ImproperlyConfigured(f"TASKS[{alias!r}]: QUEUES must be a list, as in {[entry['QUEUES']]}")
+    for name in entry:
+        is_meant_for_us = name.lower() in ("options", *_OF_HANDLER, *_OF_BACKEND)  # a later Django may have further keys
+        if is_meant_for_us and name not in _OF_ENTRY:
+            raise ImproperlyConfigured(f"TASKS[{alias!r}]: the key {name!r} has no effect; use {', '.join(_OF_ENTRY)}, and put options into OPTIONS")
 
 
 def _check_names(given: object, place: str, known: Collection[str]) -> None:

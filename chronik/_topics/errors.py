@@ -44,6 +44,7 @@ class SendError(TopicError):
     """
 
     __module__ = "chronik"
+    _found_no_broker = False
 
     def __init__(self, text: str, may_be_stored: bool = False, sent: int = 0) -> None:
         super().__init__(text)

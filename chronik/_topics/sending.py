@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from chronik._kafka.client.errors import ClientError, RefusedError
+from chronik._kafka.client.errors import ClientError, NoBrokerError, RefusedError
 from chronik._kafka.client.producing.delivery import Delivery
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.client.retries import is_retriable, may_have_happened
@@ -149,4 +149,6 @@ def _send_error(delivery: Delivery, sent: int) -> SendError:
     place, failure = next((place, one) for place, one in enumerate(results) if isinstance(one, Exception))
     may_be_stored = any(not isinstance(one, Exception) or may_have_happened(one) for one in results[place:])
     sent += place
-    return SendError(explained(failure) + (f". The first {sent} values were stored" if sent else ""), may_be_stored, sent)
+    error = SendError(explained(failure) + (f". The first {sent} values were stored" if sent else ""), may_be_stored, sent)
+    error._found_no_broker = isinstance(failure, NoBrokerError)
+    return error

@@ -182,6 +182,7 @@ def test_a_coroutine_is_enqueued_runs_queries_and_is_cancelled_at_its_timeout(ka
         (lambda: tasks.note.enqueue(object()), TypeError, "Unsupported type"),
         (lambda: tasks.note.enqueue(float("nan")), ValueError, "Out of range"),
         (lambda: tasks.note.enqueue("\ud800"), ValueError, "surrogate"),
+        (lambda: tasks.note.enqueue("é" * 500_000), api.InvalidTask, "take 1,000,009 bytes, but may take 1,000,000"),
         (lambda: tasks.mail.enqueue(), api.InvalidTask, "missing a required argument: 'failures'"),
         (lambda: tasks.under_another_name.enqueue(), api.InvalidTask, "shop.tasks.plain is not a task"),
         (lambda: tasks.note.using(priority=1), api.InvalidTask, "priority"),
@@ -191,6 +192,13 @@ def test_a_coroutine_is_enqueued_runs_queries_and_is_cancelled_at_its_timeout(ka
 def test_a_mistake_is_raised_before_the_commit(enqueue, error, text):
     with transaction.atomic(), pytest.raises(error, match=text):
         enqueue()
+
+
+def test_the_largest_task_is_stored_and_can_become_a_dead_letter(kafka):
+    with transaction.atomic():
+        tasks.mail.using(queue_name="default").enqueue(9, "x" * 999_989)
+    assert len(kafka.run(check=False)) == 1
+    assert len(kafka.records("dlq.django.default", 1)) == 1
 
 
 def test_a_record_runs_nothing_but_a_task(kafka, monkeypatch, tmp_path):
@@ -216,6 +224,17 @@ def test_a_task_of_a_newer_version_waits_for_it(kafka, monkeypatch, caplog):
     assert sorted(tasks.calls) == [((1,), {}), ((2,), {"added": 3})]
 
 
+def test_a_task_whose_module_is_broken_waits_for_the_repair(kafka, monkeypatch, tmp_path, caplog):
+    monkeypatch.setattr(sys.modules["shop"], "__path__", [*sys.modules["shop"].__path__, str(tmp_path)])
+    (tmp_path / "broken.py").write_text("import a_missing_library")
+    RAW.send({"task": "shop.broken.note", "args": [1], "kwargs": {}})
+    assert [type(error) for error in kafka.run()] == [chronik.Retry]
+    assert "the import of shop.broken has failed with ModuleNotFoundError: No module named 'a_missing_library'" in caplog.text
+    (tmp_path / "broken.py").write_text("from shop.tasks import note")
+    assert kafka.run() == []
+    assert tasks.calls == [((1,), {})]
+
+
 def test_an_outage_at_the_commit_is_reported_for_each_task_and_waited_for_once(kafka, settings, events, caplog, monkeypatch):
     tasks.note.enqueue()
     configure(settings, send_timeout=3)
@@ -234,10 +253,33 @@ def test_an_outage_at_the_commit_is_reported_for_each_task_and_waited_for_once(k
         tasks.note.enqueue()
     kafka.end_faults()
     configure(settings)
+    kafka.fail("Produce", "MESSAGE_TOO_LARGE", times=1)
     with transaction.atomic():
-        tasks.note.enqueue("x" * 2_000_000)
+        tasks.note.enqueue()
         tasks.note.enqueue()
     assert events[-2:] == ["finished FAILED", "enqueued READY"]
+
+
+def test_a_commit_waits_for_a_cluster_that_its_process_has_never_reached(kafka, settings, events, monkeypatch):
+    configure(settings, send_timeout=123)  # each timeout has its own connections
+    kafka.kill(1)
+    failures = []
+    send = chronik.Topic.send
+
+    def send_and_restart(*args, **kwargs):
+        try:
+            send(*args, **kwargs)
+        except chronik.SendError as error:
+            failures.append(error)
+            kafka.restart(1)
+            raise
+
+    monkeypatch.setattr(chronik.Topic, "send", send_and_restart)
+    with transaction.atomic():
+        tasks.note.enqueue()
+    assert len(failures) == 1
+    assert events == ["enqueued READY"]
+    assert len(kafka.records("django.default", 1)) == 1
 
 
 def test_two_backends_have_their_own_topics(kafka, settings):
@@ -252,6 +294,8 @@ def test_two_backends_have_their_own_topics(kafka, settings):
     ("entry", "text"),
     [
         ({"QUEUES": []}, "QUEUES is empty"),
+        ({"QUEUES": "mail"}, "QUEUES must be a list"),
+        ({"outbox": "default"}, "the key 'outbox' has no effect"),
         ({"QUEUES": ["a b"]}, "is not the name of a topic"),
         ({"OPTIONS": {"ATTEMPTS": 2}}, "unknown key 'ATTEMPTS'; use attempts"),
         ({"OPTIONS": {"attempts": 0}}, "attempts is 0"),
