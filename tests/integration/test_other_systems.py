@@ -28,7 +28,7 @@ def test_the_names_are_gone():
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", ["test_fixture.py", "test_server.py"])
+@pytest.mark.parametrize("name", ["test_fixture.py", "test_server.py", "test_several_processes.py"])
 def test_what_must_work_on_every_system(name):
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "chronik.pytest_plugin,pytest_timeout"}
     done = subprocess.run([sys.executable, "-m", "pytest", ROOT / "tests/systems" / name], env=environment, capture_output=True, text=True)
