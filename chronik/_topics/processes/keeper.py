@@ -34,7 +34,7 @@ NOTE_LENGTH_MAX = 3000
 KILL = getattr(signal, "SIGKILL", 9)
 DUMP_SIGNAL = getattr(signal, "SIGVTALRM", KILL)
 """Applications hardly use it, and it ends a process without a core file."""
-HAS_CHILD_LISTS = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+HAS_CHILD_LISTS = os.path.isdir("/proc/self/task") and os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 BEATS_PER_LOOK = 1 if HAS_CHILD_LISTS else 10
 """Without Linux's lists, each look for children starts `ps`."""
 
