@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from copy import deepcopy
 from dataclasses import dataclass, field
-from math import inf
 from typing import NamedTuple
 
 WAITING, DELAYED, RUNNING, RETRYING, DEAD = "waiting", "delayed", "running", "retrying", "dead"
@@ -65,8 +64,6 @@ class Queue:
     """These are unfinished."""
     letters: set[Letter] = field(default_factory=set)
     """These are open."""
-    written_letters: set[Letter] = field(default_factory=set)
-    """These are open or closed."""
     history: set[Record] = field(default_factory=set)
     """It also has the deleted records, unless a restore has left them out."""
     expired: set[Record] = field(default_factory=set)
@@ -194,20 +191,6 @@ class Queue:
         self.delete_records(numbers)
         self.history = {record for record in self.history if record.number not in numbers}
 
-    def revert(self, source):
-        """The source gets only the first unfinished job of each partition, and keeps its position if that begins with the same job."""
-        for partition in range(self.partitions):
-            first = self._first_job(partition)
-            fresh = {one: Job(is_due=not one.is_delayed) for one in self.records if one.partition == partition and one.number >= first}
-            if first == source._first_job(partition):
-                fresh = {one: source.jobs.get(one, job) for one, job in fresh.items() if one in source.jobs or one not in source.records}
-            self.jobs |= fresh
-        self.letters = source.letters | (self.written_letters - source.written_letters)
-        self.is_paused = source.is_paused
-
-    def _first_job(self, partition):
-        return min((record.number for record in self.jobs if record.partition == partition), default=inf)
-
     def restore_group(self, saved):
         self.jobs = {record: deepcopy(job) for record, job in saved.jobs.items() if record in self.records}
         self.has_group = True
@@ -267,9 +250,7 @@ class Model:
                 continue
             self.finish(queue, record)
             if record.name.startswith("bad") and record.name not in self.mended:
-                letter = Letter(self.next_number(), record)
-                queue.letters.add(letter)
-                queue.written_letters.add(letter)
+                queue.letters.add(Letter(self.next_number(), record))
         return bool(ending)
 
     def _note(self, event, queue, record):

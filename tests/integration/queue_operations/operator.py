@@ -427,12 +427,10 @@ class Operator:
         self.shop.stop_workers(is_quiet=True)
         source = self._mirror()
         self._promote()
-        in_source = deepcopy(self.queues)
         self.shop.go_on()
         self.shop.stop_workers(is_quiet=True)
         with self.counting("mirror revert move --quiet-for 100ms --yes", *self.queues):
-            for queue, saved in zip(self.queues, in_source, strict=True):
-                queue.revert(saved)
+            pass
         self.site.cluster.stop()
         self.site.cluster = source
         self.shop.serve()
