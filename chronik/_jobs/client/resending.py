@@ -50,9 +50,8 @@ class Resent:
         if self.replaced:
             remarks.append(f"discarded as replaced, because the key has a newer value: {self.replaced}")
         if self.unsure:
-            remarks.append(
-                f"left open, because a newer value of the key may have been deleted: {len(self.unsure)}; discard them, or let `chronik jobs` resend them by force"
-            )
+            advice = "discard them, or let `chronik jobs` resend them by force"
+            remarks.append(f"left open, because a newer value of the key may have been deleted: {len(self.unsure)}; {advice}")
         return remarks
 
 
