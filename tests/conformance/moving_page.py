@@ -1,5 +1,6 @@
 """Runs docs/guides/moving-from-kafka.md. An application moves in two stages, back, and in again, and must read every record once."""
 
+import re
 from itertools import count
 
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -10,6 +11,7 @@ from tests.integration.pages import Runner
 from tests.processes import ROOT, wait_until
 
 PATIENCE_S = 120
+REPEATS = re.compile(r"^warning: up to .* will run again: .*\n", re.MULTILINE)
 GROUPS = {"orders": "billing", "payments": "accounting"}
 
 
@@ -45,12 +47,18 @@ class Application:
         consumer.close()
 
 
-def run_page(source, target, directory, rewrite=False):
-    """`source` is the address of an empty cluster. A share group, with a setting, goes along."""
+def run_page(source, target, directory, rewrite=False, is_kafka=True):
+    """`source` is the address of an empty cluster. A share group, with a setting, goes along. Only with Kafka can its jobs run again."""
 
     class Moving(Runner):
         def _addresses(self):
             return [*super()._addresses(), ("kafka1:9092", source)]
+
+        def _step(self, step):
+            if is_kafka or not REPEATS.search(step):
+                return super()._step(step)
+            super()._step(REPEATS.sub("", step))
+            return step
 
     def run_here(_):
         application.run(target.bootstrap, *GROUPS)

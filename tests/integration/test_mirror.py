@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 def test_the_page_about_moving(tmp_path, request):
     with chronik(tmp_path / "old", 1) as source, chronik(tmp_path / "new", 1) as target:
-        run_page(source.bootstrap, target, tmp_path, request.config.getoption("--rewrite-golden", default=False))
+        run_page(source.bootstrap, target, tmp_path, request.config.getoption("--rewrite-golden", default=False), is_kafka=False)
         assert "the source is this cluster" in ctl(target, f"mirror create self --from {target.bootstrap}", code=2)
         assert "another topic of that name" in ctl(target, f"mirror create again --from {source.bootstrap} --dry-run")
         assert "no regular expression" in ctl(target, f"mirror create again --from {source.bootstrap} --topics *", code=2)
