@@ -17,6 +17,7 @@ from chronik._topics.hooks import inside_lifespans, lifespans
 from chronik._topics.places import Places
 from chronik._topics.schedules.workers import worker_for
 from chronik._topics.threads import Threads
+from chronik._topics.timeouts import is_debugged
 from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
@@ -56,7 +57,7 @@ async def wait_for_failure(workers: Sequence[Worker], has_parent: bool) -> NoRet
         if problem is not None:
             raise TopicError(problem)
         for worker in workers:
-            if worker.is_blocked and not has_parent:
+            if worker.is_blocked and not has_parent and not is_debugged():
                 raise TopicError(f"stuck calls have taken all places: {worker.timeouts.problem(monotonic())}")
         await asyncio.sleep(WATCH_S)
 

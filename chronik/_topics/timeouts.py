@@ -16,7 +16,6 @@ from chronik._topics.calling import Caller
 from chronik._topics.calls import Call, CallEvent, Calls, CallState
 from chronik._topics.failures import place_of, report
 from chronik._topics.handlers import Handler
-from chronik._topics.suspects import CRASHES
 
 CLEAN_UP_S = 2.0
 """A call that still runs so long after its timeout is stuck."""
@@ -39,16 +38,12 @@ class Timeouts:
         self._loop_thread_id = threading.get_ident()
 
     def excuse(self, late_s: float, now_s: float) -> None:
-        """The time of a stall does not count against the calls that have waited for the event loop.
-
-        Under a parent, that includes plain functions. The stall may have been one of the whole process, and there a timeout ends them.
-        """
+        """The time of a stall counts against no call. A coroutine has waited for the event loop, and a thread may have been suspended with it."""
         timeout_s = self._handler.timeout_s
         if timeout_s is None or late_s < STALL_SHARE * timeout_s:
             return
         for call in self._calls.tasks:
-            may_have_waited = call.began_s < now_s and (CRASHES.has_parent or not call.thread_runs)
-            if may_have_waited and call.stalls < STALLS_MAX and call.state is not CallState.STUCK:
+            if call.began_s < now_s and call.stalls < STALLS_MAX and call.state is not CallState.STUCK:
                 call.stalls += 1
                 call.stalled_s += min(late_s, now_s - call.began_s)
 
@@ -63,7 +58,8 @@ class Timeouts:
             if call.state is CallState.OVERDUE:
                 self._calls.advance(call, CallEvent.CLEAN_UP_TIMED_OUT)
                 consumer.set_aside(call.job, counts=True)
-                report(logging.ERROR, self._handler, call.job, "cannot be stopped%s", _stack_of(call), error=self._handler.timeout_error())
+                where = f". Its thread is at:\n{stack_of(call.thread_id)}" if call.thread_runs else ""
+                report(logging.ERROR, self._handler, call.job, "cannot be stopped%s", where, error=self._handler.timeout_error())
 
     def problem(self, now_s: float) -> str | None:
         """Any thread may call it, so it also finds a call that blocks the event loop."""
@@ -122,13 +118,19 @@ class Timeouts:
         return timeout_s is not None and now_s - call.began_s - call.stalled_s >= timeout_s
 
 
+def is_debugged() -> bool:
+    """Whether pdb waits at a breakpoint, or the debugger of PyCharm or VS Code is loaded."""
+    frames = (frame for top in sys._current_frames().values() for frame, _ in traceback.walk_stack(top))
+    return "pydevd" in sys.modules or any(frame.f_globals.get("__name__") == "bdb" for frame in frames)
+
+
+def stack_of(thread_id: int | None) -> str:
+    frame = sys._current_frames().get(thread_id or 0)  # documented, despite its name; gevent's threads have no entry
+    return "an unknown place" if frame is None else "".join(traceback.format_stack(frame)).rstrip()
+
+
 def _awaiting_frames(coroutine: Any) -> Iterator[FrameType]:
     """Yield the frames of a suspended coroutine and of those that it awaits."""
     while getattr(coroutine, "cr_frame", None) is not None:
         yield coroutine.cr_frame
         coroutine = coroutine.cr_await
-
-
-def _stack_of(call: Call) -> str:
-    frame = sys._current_frames().get(call.thread_id) if call.thread_runs else None  # documented, despite its name
-    return "" if frame is None else ". Its thread is at:\n" + "".join(traceback.format_stack(frame)).rstrip()

@@ -422,23 +422,26 @@ def test_a_suspension_does_not_end_a_process(shop):
 
 
 @pytest.mark.slow
-def test_under_a_parent_a_suspension_does_not_count_against_the_timeout_of_a_plain_function(shop):
+@pytest.mark.parametrize("flags", [(), ("--processes", "1")])
+def test_a_suspension_does_not_count_against_the_timeout_of_a_plain_function(shop, flags):
     shop.write(timeout=8)
     timed.send("long")
-    with shop.run("--processes", "1"):
+    with shop.run("--concurrency", "1", *flags) as process:
         shop.wait_for("began long")
         ((_, pid),) = shop.calls("long")
         os.kill(pid, signal.SIGSTOP)
-        shop.wait(lambda: re.search(r"not answered for [12]\d s", shop.get("/health")))
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(10)
         os.kill(pid, signal.SIGCONT)
-        shop.wait(lambda: shop.metric("chronik_handler_oldest_call_seconds") > 12 or "cannot be stopped" in shop.log)
+        shop.wait(lambda: "cannot be stopped" in shop.log or shop.metric("chronik_handler_oldest_call_seconds") > 12)
         shop.go()
         shop.wait(lambda: shop.kafka.lag("timed") == 0)
+        assert process.poll() is None
     assert "did long" in shop.log and "cannot be stopped" not in shop.log
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "flags"), [("async def", []), ("def", ["--reload"])])
+@pytest.mark.parametrize(("kind", "flags"), [("async def", []), ("def", ["--reload"]), ("def", ["--concurrency", "1"])])
 def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
     shop.write(kind=kind, more="guard.BLOCKED_S = 1")
     timed.send("breakpoint")
@@ -453,6 +456,7 @@ def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
             shop.wait_for("(Pdb)")
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(5)
+            assert "have taken all places" not in shop.log
             process.stdin.write(b"continue\n")
             process.stdin.flush()
             shop.wait_for("did breakpoint")

@@ -14,7 +14,6 @@ import sys
 import tempfile
 import threading
 import time
-import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -28,6 +27,7 @@ from chronik._topics.processes.last_verdicts import give_last_verdicts
 from chronik._topics.processes.link import Link
 from chronik._topics.processes.rules import FAILED
 from chronik._topics.processes.stopping import Stop
+from chronik._topics.timeouts import is_debugged, stack_of
 from chronik._topics.worker import Worker
 
 log = logging.getLogger("chronik")
@@ -109,8 +109,7 @@ class Guard:
         timeout_s = max((worker.handler.timeout_s or inf for worker in running), default=inf)
         if watch.blocked_s < timeout_s + BLOCKED_S or is_debugged():
             return
-        frame = sys._current_frames().get(watch.thread_id)  # gevent's threads have no entry
-        stack = "an unknown place" if frame is None else "".join(traceback.format_stack(frame)).rstrip()
+        stack = stack_of(watch.thread_id)
         log.error("A call has blocked the event loop for %.0f s, past its timeout, so the process ends. It is at:\n%s", watch.blocked_s, stack)
         self._stop.settle_calls = partial(give_last_verdicts, self._workers, watch.task) if owners else None
         self._stop.exit(FAILED)
@@ -139,12 +138,6 @@ class _LoopWatch:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._answered.set)
         return self.blocked_s
-
-
-def is_debugged() -> bool:
-    """Whether pdb waits at a breakpoint, or the debugger of PyCharm or VS Code is loaded."""
-    frames = (frame for top in sys._current_frames().values() for frame, _ in traceback.walk_stack(top))
-    return "pydevd" in sys.modules or any(frame.f_globals.get("__name__") == "bdb" for frame in frames)
 
 
 def _start_keeper(link: Link | None) -> tuple[_processes.Process, mmap.mmap]:

@@ -14,12 +14,13 @@ from chronik._clock import monotonic
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox.relay import Relay
 from chronik._topics.probe import handler_metrics, health_problem, relay_metrics
-from chronik._topics.processes.guard import BEAT_S, Guard, is_debugged
+from chronik._topics.processes.guard import BEAT_S, Guard
 from chronik._topics.processes.last_verdicts import give_last_verdicts
 from chronik._topics.processes.link import Link
 from chronik._topics.processes.memory import resident_bytes
 from chronik._topics.processes.stopping import Stop
 from chronik._topics.suspects import CRASHES
+from chronik._topics.timeouts import is_debugged
 from chronik._topics.worker import Worker
 from chronik._values.size import size_text
 
