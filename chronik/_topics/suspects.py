@@ -59,7 +59,6 @@ class Crashes:
     """Connects a job with the stack at which its process has died. It works only under a parent, which passes these notes on."""
 
     def __init__(self) -> None:
-        self.has_parent = False
         self.on_begin: Callable[[str], object] = lambda place: None
         """It gets each suspect before its call. A job is named by `place_of`."""
         self.notes: dict[str, str] = {}

@@ -59,10 +59,7 @@ AHEAD_MAX = 1000
 ORDERED_JOBS_MAX = 200
 """With an order, it fetches ahead only up to so many jobs in all. The more keys are in use, the more records the leader must hold back one by one."""
 FREE_DELIVERIES = 2
-"""Where the leader counts deliveries, a job runs in these whatever its attempts. The first also counts if it was only fetched ahead.
-
-The same holds after a crash under a parent, because the first has run beside other jobs.
-"""
+"""Where the leader counts deliveries, a job runs in these whatever its attempts. The first also counts if it was only fetched ahead."""
 ROLLOUT_S = 900.0
 """A value of an unknown kind waits for newer code up to this age, and only then uses up attempts."""
 ROLLOUT_PAUSE_S = 5.0
@@ -78,13 +75,9 @@ async def on_own_thread(function: Callable[[], Result]) -> Result:
         thread.shutdown(wait=False)
 
 
-def _runs_alone(job: Job) -> bool:
-    """Whether its process has died during its turn. Another job may have been the cause, and that must not happen twice."""
-    return CRASHES.has_parent and job.ending == Ending.CRASHED
-
-
 def _is_free_delivery(job: Job) -> bool:
-    return job.delivery <= FREE_DELIVERIES and (job.ending == Ending.UNKNOWN or _runs_alone(job))
+    """A job that was postponed while it repeated its last attempt is beyond its limit, too, although it has not failed."""
+    return job.ending == Ending.POSTPONED or (job.ending == Ending.UNKNOWN and job.delivery <= FREE_DELIVERIES)
 
 
 class Part(Protocol):
@@ -422,7 +415,7 @@ class Worker:
             consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * SUSPECT_PAUSE_S), counts=False)
             return
         try:
-            async with alone(self._process_places) if _runs_alone(job) else nullcontext():
+            async with alone(self._process_places) if job.repeats_attempt else nullcontext():
                 CRASHES.on_begin(place_of(handler, job))
                 await self.begin(consumer, job)
                 await self._call(consumer, call)

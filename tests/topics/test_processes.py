@@ -46,6 +46,8 @@ def act(job):
         ctypes.string_at(0)
     while job == "victim" and open("log").read().count("began victim") < 3:
         time.sleep(0.02)
+    if job == "victim":
+        raise {error}
     if job == "leak":
         leaked.append(b"x" * 200_000_000)
     if job == "breakpoint":
@@ -101,8 +103,8 @@ class Shop:
         for group in ("timed", "untimed"):
             kafka.configure_group(group, {"share.redelivery.backoff.ms": 0})
 
-    def write(self, timeout=1, attempts=1, kind="def", deaf="", more=""):
-        (self.folder / "shop.py").write_text(SHOP.format(timeout=timeout, attempts=attempts, kind=kind, deaf=deaf) + more)
+    def write(self, timeout=1, attempts=1, kind="def", deaf="", error="KeyError", more=""):
+        (self.folder / "shop.py").write_text(SHOP.format(timeout=timeout, attempts=attempts, kind=kind, deaf=deaf, error=error) + more)
 
     @contextmanager
     def run(self, *flags, before=()):
@@ -284,13 +286,24 @@ def test_only_the_job_that_ends_its_process_loses_attempts_and_its_letter_has_th
         (reason,) = reasons(shop.kafka, "timed", 1)
         shop.wait(lambda: shop.kafka.lag("timed") == 0)
     assert event in reason and re.search(r'shop.py", line \d+ in act', reason)
-    assert [attempt for attempt, _ in shop.calls(job)] == [1, 1, 2]
+    assert [attempt for attempt, _ in shop.calls(job)] == [1, 1, 1, 2]
     assert {attempt for attempt, _ in shop.calls("quick")} == {1}
-    assert shop.log.count(event) >= 3
+    assert shop.log.count(event) >= 4
 
 
 @pytest.mark.slow
-def test_a_job_with_one_attempt_survives_the_crash_of_another_during_its_turn(shop):
+@pytest.mark.parametrize(
+    ("attempts", "error", "expected"),
+    [
+        (1, "KeyError", [1, 1, 1]),
+        (2, "KeyError", [1, 1, 1, 2]),
+        (1, "chronik.Retry(after=0) if open('log').read().count('began victim') == 3 else KeyError", [1, 1, 1, 2]),
+    ],
+    ids=["one attempt", "two attempts", "postponed"],
+)
+def test_a_job_keeps_its_attempts_if_another_crashes_the_process_during_its_turn(shop, attempts, error, expected):
+    """The victim waits in its first two calls, and raises the error in all others."""
+    shop.write(attempts=attempts, error=error)
     untimed.send("victim")
     with shop.run("--processes", "1"):
         shop.wait_for("began victim")
@@ -298,9 +311,10 @@ def test_a_job_with_one_attempt_survives_the_crash_of_another_during_its_turn(sh
         shop.wait_for("began victim", 2)
         untimed.send("segfault")
         shop.wait(lambda: shop.kafka.lag("untimed") == 0)
-        (reason,) = reasons(shop.kafka, "untimed", 1)
-    assert "has crashed" in reason and shop.log.count("did victim") == 1
-    assert [attempt for attempt, _ in shop.calls("segfault")] == [1, 1, 2]
+        of_victim, of_segfault = sorted(reasons(shop.kafka, "untimed", 2))
+    assert of_victim.startswith("KeyError") and "has crashed" in of_segfault
+    assert [attempt for attempt, _ in shop.calls("victim")] == expected
+    assert [attempt for attempt, _ in shop.calls("segfault")] == [1, 1, *range(1, attempts + 1)]
 
 
 @pytest.mark.slow

@@ -41,7 +41,6 @@ class Supervised:
         self._relay: Relay | None = None
         self._has_started = False
         self._stuck_looks = 0
-        CRASHES.has_parent = True
         CRASHES.on_begin = lambda place: guard.tell(suspect=place)
         threading.Thread(target=self._follow_orders, name="chronik-orders", daemon=True).start()
 

@@ -82,7 +82,10 @@ class ShareConsumer:
             self._holdings.suspect_delivery = last_attempt
 
     def suspect_all_interrupted(self) -> None:
-        """Take turns with all jobs whose member was lost, and not only with those that are close to their last attempt."""
+        """Take turns with all jobs whose member was lost, and not only with those that are close to their last attempt.
+
+        A job that has crashed in its turn then repeats that attempt, and the owner must run it alone.
+        """
         with self._lock:
             self._holdings.suspects_all_interrupted = True
 
@@ -137,7 +140,7 @@ class ShareConsumer:
         a year, and without `counts` the delivery has not failed (before 0.6.0, a first one has).
         Brokers before 0.5.0 ignore all three.
         """
-        job.is_postponed = not counts
+        job.is_postponed = not counts or (job.repeats_attempt and verdict == Verdict.RELEASE)
         if reason:
             job.reason = shortened(reason)
         if delay_ms is not None:

@@ -55,6 +55,8 @@ class Job:
     is_postponed: bool = False
     ending: int = Ending.UNKNOWN
     """Its last delivery has had this `Ending`."""
+    repeats_attempt: bool = False
+    """The leader has counted a crash that another job may have caused. This delivery has the number of that one, and its failure counts no more."""
 
     @property
     def needs_begin(self) -> bool:
@@ -109,6 +111,9 @@ class Holdings:
             return None
         if self._suspects and self._last_suspect not in self._taken:
             job = self._last_suspect = self._suspects.popleft()
+            if self.suspects_all_interrupted and job.ending == Ending.CRASHED:
+                job.repeats_attempt = True
+                job.delivery = max(job.delivery - 1, 1)
         elif self._fresh:
             job = self._fresh.popleft()
         else:
