@@ -11,13 +11,14 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
 from chronik._clock import monotonic, wall_time
 from chronik._django import api
 from chronik._django.finding import UnknownTaskError, find_task
-from chronik._django.options import Options, check_entry
+from chronik._django.options import Options
 from chronik._formats.tasks import TASK_HEADER, DjangoCall
 from chronik._topics.errors import SendError, TopicError
 from chronik._topics.ids import new_id
@@ -46,9 +47,11 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
     supports_async_task = True
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
-        check_entry(alias, params)
+        try:
+            self.checked = Options(alias, params)
+        except (TypeError, ValueError) as error:
+            raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error}") from None
         super().__init__(alias, params)
-        self.checked = Options(alias, self.queues, self.options)
 
     def enqueue(self, task: Any, args: object, kwargs: object) -> Any:
         """Whatever is wrong with the task or its arguments is raised here, while the caller can still roll back."""

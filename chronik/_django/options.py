@@ -8,8 +8,8 @@ from functools import lru_cache
 from typing import Any
 
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
 
+from chronik._django import api
 from chronik._formats.tasks import DjangoCall
 from chronik._topics.handlers import Decorator
 from chronik._topics.times import seconds_of
@@ -25,19 +25,21 @@ _HANDLER_DEFAULTS = {"attempts": 1}
 
 
 class Options:
-    """The options of one backend say where its tasks go, and how its workers run them. Raises ImproperlyConfigured."""
+    """The options of one backend say where its tasks go, and how its workers run them. Raises TypeError or ValueError."""
 
-    def __init__(self, alias: str, queues: Collection[str], given: Mapping[str, Any]) -> None:
+    def __init__(self, alias: str, entry: Mapping[str, Any]) -> None:
+        _check_keys(entry)
+        given = entry.get("OPTIONS", {})
+        _check_names(given, "OPTIONS", (*_OF_HANDLER, *_OF_BACKEND))
         self._given = given
         self._prefix = given.get("prefix", "django" if alias == "default" else f"django-{alias}")
         self._by_queue = given.get("queues", {})
+        self.send_timeout_s = seconds_of(given.get("send_timeout", SEND_TIMEOUT_S), "send_timeout")
         self.outbox: str | None = given.get("outbox")
         """The alias of the database through whose outbox the tasks leave."""
-        try:
-            self.send_timeout_s = seconds_of(given.get("send_timeout", SEND_TIMEOUT_S), "send_timeout")
-            self._check(queues)
-        except (TypeError, ValueError) as error:
-            raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error}") from None
+        if self.outbox is not None and self.outbox not in settings.DATABASES:
+            raise ValueError(f"outbox is {self.outbox!r}, but must be the alias of a database, such as 'default'")
+        self._check_queues(entry.get("QUEUES", [api.tasks.DEFAULT_TASK_QUEUE_NAME]))
 
     def topic(self, queue: str) -> Topic[DjangoCall]:
         return _topic(f"{self._prefix}.{queue}", self._given.get("url"), self.send_timeout_s)
@@ -55,26 +57,23 @@ class Options:
         of_all_queues = {name: self._given[name] for name in _OF_HANDLER if name in self._given}
         return {**_HANDLER_DEFAULTS, **of_all_queues, **self._by_queue.get(queue, {})}
 
-    def _check(self, queues: Collection[str]) -> None:
+    def _check_queues(self, queues: object) -> None:
+        if isinstance(queues, str) or not isinstance(queues, Collection):  # Django takes a text for a list of letters
+            raise TypeError(f"QUEUES must be a list, as in ['default', 'mail'], but is {queues!r}")
         if not queues:
             raise ValueError("QUEUES is empty, so no worker would know where to find the tasks; name each queue")
-        if self.outbox is not None and self.outbox not in settings.DATABASES:
-            raise ValueError(f"outbox is {self.outbox!r}, but must be the alias of a database, such as 'default'")
-        _check_names(self._given, "OPTIONS", (*_OF_HANDLER, *_OF_BACKEND))
         _check_names(self._by_queue, "the option queues", sorted(queues))
         for queue in queues:
             _check_names(self._by_queue.get(queue, {}), f"queue {queue}", _OF_HANDLER)
             self.decorator(queue)  # checks the values
 
 
-def check_entry(alias: str, entry: Mapping[str, Any]) -> None:
-    """Raise ImproperlyConfigured for the slips that Django lets pass: it ignores other keys, and takes a text for a list of letters."""
-    if isinstance(entry.get("QUEUES"), str):
-        raise ImproperlyConfigured(f"TASKS[{alias!r}]: QUEUES must be a list, as in {[entry['QUEUES']]}")
+def _check_keys(entry: Mapping[str, Any]) -> None:
+    """Django ignores the keys that it does not know."""
     for name in entry:
         is_meant_for_us = name.lower() in ("options", *_OF_HANDLER, *_OF_BACKEND)  # a later Django may have further keys
         if is_meant_for_us and name not in _OF_ENTRY:
-            raise ImproperlyConfigured(f"TASKS[{alias!r}]: the key {name!r} has no effect; use {', '.join(_OF_ENTRY)}, and put options into OPTIONS")
+            raise ValueError(f"the key {name!r} has no effect; use {', '.join(_OF_ENTRY)}, and put options into OPTIONS")
 
 
 def _check_names(given: object, place: str, known: Collection[str]) -> None:

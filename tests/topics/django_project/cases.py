@@ -295,6 +295,9 @@ def test_two_backends_have_their_own_topics(kafka, settings):
     [
         ({"QUEUES": []}, "QUEUES is empty"),
         ({"QUEUES": "mail"}, "QUEUES must be a list"),
+        ({"QUEUES": None}, "QUEUES must be a list"),
+        ({"OPTIONS": None}, "OPTIONS must be a dict"),
+        ({"OPTIONS": ["attempts"]}, "OPTIONS must be a dict"),
         ({"outbox": "default"}, "the key 'outbox' has no effect"),
         ({"QUEUES": ["a b"]}, "is not the name of a topic"),
         ({"OPTIONS": {"ATTEMPTS": 2}}, "unknown key 'ATTEMPTS'; use attempts"),
