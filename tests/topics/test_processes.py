@@ -107,9 +107,9 @@ class Shop:
         (self.folder / "shop.py").write_text(SHOP.format(timeout=timeout, attempts=attempts, kind=kind, deaf=deaf, error=error) + more)
 
     @contextmanager
-    def run(self, *flags, before=()):
+    def run(self, *flags, before=(), program=CHRONIK):
         """At the end, no process of the command may be left."""
-        with started(self.folder, self.kafka.celery_url(), *before, *CHRONIK, "run", "shop", "--port", str(self.port), *flags) as process:
+        with started(self.folder, self.kafka.celery_url(), *before, *program, "run", "shop", "--port", str(self.port), *flags) as process:
             yield process
         self.wait(lambda: not processes_in(self.folder))
 
@@ -346,6 +346,35 @@ def test_a_process_that_keeps_dying_waits_longer_each_time_and_is_unhealthy(shop
         untimed.send("quick")
         shop.wait_for("did quick")
     assert re.findall(r"the next starts in (\d+) s", shop.log)[:3] == ["0", "1", "2"]
+
+
+AWAY = """
+guard.SLOW_START_S = 0.5
+
+def connect():
+    if os.path.exists("away"):
+        threading.Event().wait()
+"""
+LIFESPAN = """
+@chronik.lifespan
+def pool():
+    connect()
+    yield
+"""
+IMPATIENT = "import chronik._topics.processes.children as c, chronik._command.__main__ as m; c.START_S = 2; m.main()"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", ["connect()", LIFESPAN], ids=["import", "lifespan"])
+def test_a_process_that_hangs_at_its_start_logs_its_stack_and_is_replaced(shop, start):
+    shop.write(more=AWAY + start)
+    (shop.folder / "away").touch()
+    untimed.send("quick")
+    with shop.run("--processes", "1", program=[sys.executable, "-c", IMPATIENT]):
+        shop.wait(lambda: re.search(r'shop.py", line \d+, in connect', shop.log))
+        (shop.folder / "away").unlink()
+        shop.wait_for("did quick")
+    assert "which has not started in 2 s; the next has 4 s" in shop.log
 
 
 @pytest.mark.parametrize(

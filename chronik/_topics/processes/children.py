@@ -23,6 +23,9 @@ DEATHS_REPORTED = 3
 """From so many deaths in a row on, the command is unhealthy."""
 STABLE_S = 30.0
 """A process that has worked for this time clears the deaths before it."""
+START_S = 120.0
+"""A process that has not started its handlers after this time is replaced. The next gets twice as long, because the application may need that."""
+START_S_MAX = 3600.0
 
 
 class Child:
@@ -35,7 +38,8 @@ class Child:
         self.gauges: SimpleQueue[list[str]] = SimpleQueue()
         """The answers to the order `scrape`."""
         self.silent_s = 0.0
-        """The time since the last status. The parent adds its ticks up, because a clock would also count a suspension."""
+        """The time since the last status."""
+        self.starting_s = 0.0
         self.worked_s = 0.0
         self.kill_at_s = inf
         self._on_crashes = on_crashes
@@ -51,6 +55,14 @@ class Child:
     @property
     def has_started(self) -> bool:
         return bool(self.status["has_started"])
+
+    def count_time(self, tick_s: float) -> None:
+        """The parent adds its ticks up, because a clock would also count a suspension."""
+        if self.has_started:
+            self.silent_s += tick_s
+            self.worked_s += tick_s
+        else:
+            self.starting_s += tick_s
 
     def order(self, **order: object) -> None:
         self._orders.put(order)
@@ -102,10 +114,19 @@ class Place:
     last_death: str = ""
     start_at_s: float = -inf
     """An empty place is filled from this time on."""
+    slow_starts: int = 0
+    """So many of its processes were replaced before they had started."""
+
+    @property
+    def start_limit_s(self) -> float:
+        return _doubled(START_S, self.slow_starts, START_S_MAX)
 
     def notice_death(self, description: str, now_s: float) -> None:
         """The first death is made up for at once, and further ones after a wait that doubles."""
-        doublings = min(self.deaths, 32)
-        self.start_at_s = now_s + (min(BACKOFF_S * 2**doublings, BACKOFF_S_MAX) if self.deaths else 0.0)
+        self.start_at_s = now_s + (_doubled(BACKOFF_S, self.deaths, BACKOFF_S_MAX) if self.deaths else 0.0)
         self.deaths += 1
         self.last_death = description
+
+
+def _doubled(first_s: float, times: int, limit_s: float) -> float:
+    return min(first_s * 2.0 ** min(times, 32), limit_s)

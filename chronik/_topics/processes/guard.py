@@ -1,4 +1,4 @@
-"""Guards a worker process from inside: it sends beats to the keeper, and ends the process if a call blocks its event loop for good."""
+"""Guards a worker process from inside: it sends beats to the keeper, logs a start that hangs, and ends the process if its event loop is blocked."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from typing import IO, Any
 
 from chronik import _processes
 from chronik._forks import abandon_after_fork
+from chronik._topics.failures import enable_log
 from chronik._topics.processes import keeper
 from chronik._topics.processes.last_verdicts import give_last_verdicts
 from chronik._topics.processes.link import Link
@@ -35,6 +36,8 @@ STDERR = 2
 BEAT_S = 0.5
 BLOCKED_S = keeper.GRACE_S
 """A coroutine may block the event loop for so long beyond its timeout."""
+SLOW_START_S = 30.0
+"""A process logs its stacks if its imports and lifespans have taken so long, and again whenever that time has doubled."""
 
 
 class Guard:
@@ -45,6 +48,8 @@ class Guard:
         self._pid = os.getpid()
         self._workers: Sequence[Worker] = ()
         self._loop_watch: _LoopWatch | None = None
+        self._starting_s = 0.0
+        self._start_warnings = 0
         self._writing = threading.Lock()
         self._keeper, self._flags = _start_keeper(link)
         assert self._keeper.stdin is not None
@@ -92,12 +97,24 @@ class Guard:
         """A beat needs the GIL. A process that sends none for another reason is exempt."""
         try:
             while self.tell(is_exempt="pydevd" in sys.modules):  # that debugger pauses all threads
+                if not self._workers:
+                    self._maybe_warn_of_start()
                 self._maybe_end_blocked_loop()
                 time.sleep(BEAT_S)
         finally:
             self.tell(is_exempt=True)
             _dump_to(STDERR)
             log.error("The keeper or the guard of this process has ended, so nothing ends a call that freezes it; restart the process")
+
+    def _maybe_warn_of_start(self) -> None:
+        """The main thread imports, and a plain lifespan has a thread of its own. Neither is a daemon."""
+        self._starting_s += BEAT_S
+        if self._starting_s < SLOW_START_S * 2**self._start_warnings or is_debugged():
+            return
+        self._start_warnings += 1
+        stacks = "\n".join(f"Thread {one.name} is at:\n{stack_of(one.ident)}" for one in threading.enumerate() if not one.daemon)
+        enable_log()
+        log.warning("Process %d has waited for an import or a lifespan for %.0f s.\n%s", self._pid, self._starting_s, stacks)
 
     def _maybe_end_blocked_loop(self) -> None:
         """A task that a call has started leads to no call. Then all running calls must be overdue, and their jobs become suspects."""

@@ -97,8 +97,12 @@ class Parent:
         self._obey_signals()
         if self._sources is not None and self._exit_code is None:
             self._maybe_reload(self._sources)
+        ended = [child for child in self._children if child.maybe_reap()]
+        for place in self._places:
+            if place.child is not None:
+                self._watch(place, place.child)
         for child in list(self._children):
-            if child.maybe_reap():
+            if child in ended:
                 self._notice_end(child)
             elif monotonic() >= child.kill_at_s:
                 log.warning("Killing %s, which has not ended after its drain", child.name)
@@ -106,8 +110,6 @@ class Parent:
                 child.process.kill()
         self._is_reloading &= bool(self._children)
         for place in self._places:
-            if place.child is not None:
-                self._watch(place, place.child)
             self._maybe_fill(place)
         if os.getpid() == 1:
             self._reap_orphans()
@@ -142,20 +144,27 @@ class Parent:
             self._stop_all(self._drain_s())
 
     def _watch(self, place: Place, child: Child) -> None:
-        if not child.has_started:
-            return
-        self._has_started = True
-        child.silent_s += TICK_S
-        child.worked_s += TICK_S
+        """Free the place if its process is leaving or hangs. One that has just ended is watched once more, for its last status."""
+        child.count_time(TICK_S)
+        self._has_started |= child.has_started
         if child.worked_s >= STABLE_S:
             place.deaths = 0
-        is_frozen = child.silent_s >= FROZEN_S and self._sources is None  # a debugger may have paused it
-        if is_frozen:
-            log.warning("Replacing %s, which has not answered for %.0f s", child.name, child.silent_s)
-            child.stop(None)
-        if is_frozen or child.status["is_leaving"]:
+        may_be_debugged = self._sources is not None
+        if child.status["is_leaving"] or (not may_be_debugged and self._maybe_stop_hanging(place, child)):
             place.child = None
             self._replacements["retired"] += 1
+
+    def _maybe_stop_hanging(self, place: Place, child: Child) -> bool:
+        if child.silent_s >= FROZEN_S:
+            log.warning("Replacing %s, which has not answered for %.0f s", child.name, child.silent_s)
+            child.stop(None)
+            return True
+        if child.starting_s >= place.start_limit_s:
+            place.slow_starts += 1
+            log.error("Replacing %s, which has not started in %.0f s; the next has %.0f s", child.name, child.starting_s, place.start_limit_s)
+            child.stop(0)
+            return True
+        return False
 
     def _maybe_fill(self, place: Place) -> None:
         is_due = place.child is None and monotonic() >= place.start_at_s
@@ -179,18 +188,13 @@ class Parent:
         with self._lock:
             self._children.remove(child)
             self._ended_counters = totals.combined([self._ended_counters, totals.counters(child.status["metrics"])])
-        if place is None:
-            if code != 0 and child.has_started:
-                log.warning("While it was stopping, %s", child.describe_end())
-                if self._exit_code == 0 and self._sources is None:
-                    self._exit_code = FAILED
-            return
-        place.child = None
-        self._has_started |= child.has_started
-        if code == 0 and child.status["is_leaving"]:
-            self._replacements["retired"] += 1
-        else:
+        if place is not None:
+            place.child = None
             self._notice_death(place, child.describe_end(), code if code > 0 else FAILED)
+        elif code != 0 and child.has_started:
+            log.warning("While it was stopping, %s", child.describe_end())
+            if self._exit_code == 0 and self._sources is None:
+                self._exit_code = FAILED
 
     def _notice_death(self, place: Place, description: str, code: int) -> None:
         now_s = monotonic()
