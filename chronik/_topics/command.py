@@ -12,7 +12,6 @@ import sys
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from importlib import import_module
 from typing import Any, NoReturn
 
@@ -25,11 +24,10 @@ from chronik._topics.handlers import Handler, declared, handlers_of
 from chronik._topics.hooks import inside_lifespans
 from chronik._topics.outbox.commands import url_of
 from chronik._topics.outbox.relay import Relay
-from chronik._topics.port import serve
-from chronik._topics.probe import answer_probe
+from chronik._topics.port import open_ports
+from chronik._topics.probe import probes_of
 from chronik._topics.processes.guard import Guard
 from chronik._topics.processes.link import link_to_parent
-from chronik._topics.processes.parent import maybe_supervise
 from chronik._topics.processes.rules import EXIT_S, FAILED, LOG_FORMAT, USAGE, stop_signals
 from chronik._topics.processes.stopping import Stop
 from chronik._topics.processes.supervised import Supervised
@@ -41,9 +39,8 @@ log = logging.getLogger("chronik")
 
 
 def main() -> NoReturn:
-    """Run the command of this process, and exit."""
+    """Run the command in this process, and exit. A parent does not get here: `chronik._command` starts it."""
     arguments = parse(sys.argv[1:])
-    maybe_supervise(arguments, sys.argv[1:])
     try:
         if arguments.action is not None:
             sys.exit(arguments.action(arguments))
@@ -140,7 +137,7 @@ class _Service:
     async def _serve(self, handlers: list[Handler], relay: Relay | None) -> None:
         self._workers = list(map(worker_for, handlers))
         if self._supervised is None:
-            self._open_ports(relay)
+            open_ports(self._arguments, probes_of(self._workers, relay))
         else:
             self._supervised.attach(self._workers, relay)
         try:
@@ -159,14 +156,6 @@ class _Service:
                 self._stop.exit_in(EXIT_S)
         if self._supervised is not None and self._has_unfinished_calls():
             self._stop.exit(0 if self._stop.is_requested else FAILED)
-
-    def _open_ports(self, relay: Relay | None) -> None:
-        arguments = self._arguments
-        if arguments.port is not None:
-            serve(partial(answer_probe, self._workers, relay), "--port", *arguments.port)
-            log.info("Probes and metrics are on %s, port %d", *arguments.port)
-        if arguments.metrics is not None:
-            serve(lambda _path: answer_probe([], relay, "/metrics"), "--metrics", *arguments.metrics)
 
     async def _start(self, stack: AsyncExitStack) -> None:
         await stack.enter_async_context(inside_lifespans())

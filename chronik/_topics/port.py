@@ -2,22 +2,53 @@
 
 from __future__ import annotations
 
+import argparse
+import logging
 import socket
 import threading
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import NamedTuple
 
 from chronik._forks import abandon_after_fork
 from chronik._topics.errors import TopicError
 
+log = logging.getLogger("chronik")
 REQUEST_S = 10
-NOT_FOUND = (HTTPStatus.NOT_FOUND, "use /health, /health/live or /metrics")
 
 
-def serve(answer: Callable[[str], tuple[HTTPStatus, str]], flag: str, host: str, port: int) -> None:
-    """Answer each path in the background until the process ends. Raises TopicError, which names the `flag` with the address."""
+class Probes(NamedTuple):
+    """The probes of a worker process, or those of a parent. The threads of the port call them."""
 
+    handler_metrics: Callable[[], list[str]]
+    relay_metrics: Callable[[], list[str]]
+    health_problem: Callable[[], str | None]
+    live_problem: Callable[[], str | None]
+
+    def answer(self, path: str) -> tuple[HTTPStatus, str]:
+        match path:
+            case "/metrics":
+                return HTTPStatus.OK, "\n".join([*self.handler_metrics(), *self.relay_metrics()])
+            case "/health":
+                problem = self.health_problem()
+            case "/health/live":
+                problem = self.live_problem()
+            case _:
+                return HTTPStatus.NOT_FOUND, "use /health, /health/live or /metrics"
+        return (HTTPStatus.OK, "ok") if problem is None else (HTTPStatus.SERVICE_UNAVAILABLE, problem)
+
+
+def open_ports(arguments: argparse.Namespace, probes: Probes) -> None:
+    """Serve `--port` and `--metrics` in the background until the process ends. Raises TopicError."""
+    if arguments.port is not None:
+        _serve(probes.answer, "--port", *arguments.port)
+        log.info("Probes and metrics are on %s, port %d", *arguments.port)
+    if arguments.metrics is not None:
+        _serve(lambda _path: (HTTPStatus.OK, "\n".join(probes.relay_metrics())), "--metrics", *arguments.metrics)
+
+
+def _serve(answer: Callable[[str], tuple[HTTPStatus, str]], flag: str, host: str, port: int) -> None:
     class Request(BaseHTTPRequestHandler):
         timeout = REQUEST_S
 
@@ -46,10 +77,6 @@ def serve(answer: Callable[[str], tuple[HTTPStatus, str]], flag: str, host: str,
         raise TopicError(f"HTTP cannot be served at {host}:{port}: {error}; choose another address with {flag}") from None
     abandon_after_fork(server)
     threading.Thread(target=server.serve_forever, name="chronik-probe", daemon=True).start()
-
-
-def health_answer(problem: str | None) -> tuple[HTTPStatus, str]:
-    return (HTTPStatus.OK, "ok") if problem is None else (HTTPStatus.SERVICE_UNAVAILABLE, problem)
 
 
 def heading(name: str, kind: str, text: str) -> Iterator[str]:

@@ -6,13 +6,12 @@ It writes Prometheus's text format itself, because the light installation has no
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from http import HTTPStatus
 
 from chronik._clock import monotonic
 from chronik._topics.outbox.metrics import read_gauges
 from chronik._topics.outbox.relay import Relay
-from chronik._topics.port import NOT_FOUND, heading, health_answer
-from chronik._topics.running import Running
+from chronik._topics.port import Probes, heading
+from chronik._topics.running import Running, stuck_call
 from chronik._topics.worker import Worker
 
 _METRICS: tuple[tuple[str, str, str, Callable[[Worker], float]], ...] = (
@@ -25,27 +24,16 @@ _METRICS: tuple[tuple[str, str, str, Callable[[Worker], float]], ...] = (
 )
 
 
-def answer_probe(workers: Sequence[Worker], relay: Relay | None, path: str) -> tuple[HTTPStatus, str]:
-    """Return the status and the text for a path."""
-    match path:
-        case "/metrics":
-            return HTTPStatus.OK, "\n".join([*handler_metrics(workers), *relay_metrics(relay)])
-        case "/health":
-            return health_answer(health_problem(workers, relay))
-        case "/health/live":
-            return health_answer(next(filter(None, (worker.timeouts.problem(monotonic()) for worker in workers)), None))
-    return NOT_FOUND
+def probes_of(workers: Sequence[Worker], relay: Relay | None) -> Probes:
+    return Probes(
+        handler_metrics=lambda: list(_handler_lines(workers)) if workers else [],
+        relay_metrics=lambda: _relay_lines(relay),
+        health_problem=lambda: _unready(workers) or (None if relay is None else relay.problem),
+        live_problem=lambda: stuck_call(workers),
+    )
 
 
-def health_problem(workers: Sequence[Worker], relay: Relay | None) -> str | None:
-    return _unready(workers) or (None if relay is None else relay.problem)
-
-
-def handler_metrics(workers: Sequence[Worker]) -> list[str]:
-    return list(_handler_lines(workers)) if workers else []
-
-
-def relay_metrics(relay: Relay | None) -> list[str]:
+def _relay_lines(relay: Relay | None) -> list[str]:
     lines: list[str] = []
     if relay is not None:
         for name, text, value in read_gauges(relay.url):

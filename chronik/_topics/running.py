@@ -36,9 +36,7 @@ class Running:
 
         Use it in a health check.
         """
-        now_s = monotonic()
-        stuck = next(filter(None, (worker.timeouts.problem(now_s) for worker in self._workers)), None)
-        return stuck or _first_problem(self._workers, lambda errors: errors.lasting(now_s))
+        return stuck_call(self._workers) or _first_problem(self._workers, lambda errors: errors.lasting(monotonic()))
 
     async def wait(self) -> NoReturn:
         """Wait for as long as the handlers can work, also through outages.
@@ -60,6 +58,11 @@ async def wait_for_failure(workers: Sequence[Worker], has_parent: bool) -> NoRet
             if worker.is_blocked and not has_parent and not is_debugged():
                 raise TopicError(f"stuck calls have taken all places: {worker.timeouts.problem(monotonic())}")
         await asyncio.sleep(WATCH_S)
+
+
+def stuck_call(workers: Sequence[Worker]) -> str | None:
+    """Describe a call that only the end of the process can stop."""
+    return next(filter(None, (worker.timeouts.problem(monotonic()) for worker in workers)), None)
 
 
 def _first_problem(workers: Sequence[Worker], error_of: Callable[[Backoff], Exception | None]) -> str | None:

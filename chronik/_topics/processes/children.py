@@ -12,6 +12,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from chronik._clock import monotonic
+from chronik._topics.port import REQUEST_S
 from chronik._topics.processes.link import start_linked
 from chronik._topics.processes.rules import EXIT_S, LAST_STEPS_S
 
@@ -35,13 +36,13 @@ class Child:
         self.process, self._link = start_linked([sys.executable, "-P", "-m", "chronik._topics.command", *words])
         self.status: dict[str, Any] = {"has_started": False, "is_leaving": False, "problem": "it is starting", "metrics": []}
         """The last that `Supervised.report` has sent."""
-        self.gauges: SimpleQueue[list[str]] = SimpleQueue()
-        """The answers to the order `scrape`."""
         self.silent_s = 0.0
         """The time since the last status."""
         self.starting_s = 0.0
         self.worked_s = 0.0
         self.kill_at_s = inf
+        self._gauges: list[str] = []
+        self._scraped = threading.Condition()
         self._on_crashes = on_crashes
         self._orders: SimpleQueue[dict[str, object] | None] = SimpleQueue()
         self._receiver = threading.Thread(target=self._receive, daemon=True)
@@ -66,6 +67,12 @@ class Child:
 
     def order(self, **order: object) -> None:
         self._orders.put(order)
+
+    def scrape(self) -> list[str]:
+        """Return the gauges of its relay, or none if the database does not answer."""
+        with self._scraped:
+            self.order(scrape=True)
+            return self._gauges if self._scraped.wait(REQUEST_S) else []
 
     def stop(self, drain_s: float | None) -> None:
         """The process ends by itself after the drain. The parent has to kill only one that is frozen."""
@@ -92,7 +99,9 @@ class Child:
             if "crashes" in message:
                 self._on_crashes(message["crashes"])
             elif "gauges" in message:
-                self.gauges.put(message["gauges"])
+                with self._scraped:
+                    self._gauges = message["gauges"]
+                    self._scraped.notify_all()
             else:
                 self.status = message
                 self.silent_s = 0.0

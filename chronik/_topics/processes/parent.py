@@ -14,15 +14,13 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from http import HTTPStatus
 from math import inf
-from queue import Empty
 
 from chronik._clock import monotonic
 from chronik._echoes import Echoes
 from chronik._topics.errors import TopicError
-from chronik._topics.port import NOT_FOUND, REQUEST_S, health_answer, serve
-from chronik._topics.processes import link, totals
+from chronik._topics.port import Probes, open_ports
+from chronik._topics.processes import totals
 from chronik._topics.processes.children import DEATHS_REPORTED, STABLE_S, Child, Place
 from chronik._topics.processes.rules import FAILED, LOG_FORMAT, stop_signals
 from chronik._topics.reloading import Sources
@@ -40,7 +38,7 @@ CRASH_NOTES_MAX = 100
 def maybe_supervise(arguments: argparse.Namespace, words: Sequence[str]) -> None:
     """If the command asks for a parent, be it, and exit. Each worker process gets the same `words`."""
     wants_parent = arguments.command == "run" and (arguments.processes or arguments.max_memory or arguments.reload)
-    if not wants_parent or link.VARIABLE in os.environ:
+    if not wants_parent:
         return
     logging.basicConfig(level=arguments.log_level, format=LOG_FORMAT)
     try:
@@ -79,11 +77,7 @@ class Parent:
         """Return the exit code. Raises TopicError if a port is in use."""
         for number in stop_signals(with_hangup=True):
             signal.signal(number, self._note_signal)
-        if self._arguments.port is not None:
-            serve(self._answer, "--port", *self._arguments.port)
-            log.info("Probes and metrics are on %s, port %d", *self._arguments.port)
-        if self._arguments.metrics is not None:
-            serve(lambda _path: (HTTPStatus.OK, "\n".join(self._relay_gauges())), "--metrics", *self._arguments.metrics)
+        open_ports(self._arguments, Probes(self._metrics, self._relay_gauges, self._health_problem, live_problem=lambda: None))
         while self._exit_code is None or self._children:
             self._tick()
             time.sleep(TICK_S)
@@ -225,15 +219,8 @@ class Parent:
 
     # The probes, on their own threads
 
-    def _answer(self, path: str) -> tuple[HTTPStatus, str]:
-        match path:
-            case "/metrics":
-                return HTTPStatus.OK, "\n".join([*self._metrics(), *self._relay_gauges()])
-            case "/health":
-                return health_answer(next(filter(None, map(self._problem_of, self._places)), None))
-            case "/health/live":
-                return health_answer(None)
-        return NOT_FOUND
+    def _health_problem(self) -> str | None:
+        return next(filter(None, map(self._problem_of, self._places)), None)
 
     def _problem_of(self, place: Place) -> str | None:
         child = place.child
@@ -262,13 +249,7 @@ class Parent:
         child = next((one for one in children if one is not None and one.has_started and one.silent_s < SILENT_S), None)
         if child is None or self._arguments.outbox is None:
             return []
-        while not child.gauges.empty():  # answers that came too late
-            with suppress(Empty):
-                child.gauges.get_nowait()
-        child.order(scrape=True)
-        with suppress(Empty):
-            return child.gauges.get(timeout=REQUEST_S)
-        return []
+        return child.scrape()
 
 
 def _sentence(text: str) -> str:

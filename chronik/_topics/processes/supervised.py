@@ -8,12 +8,10 @@ import logging
 import threading
 import time
 from collections.abc import Sequence
-from functools import partial
 
-from chronik._clock import monotonic
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox.relay import Relay
-from chronik._topics.probe import handler_metrics, health_problem, relay_metrics
+from chronik._topics.probe import probes_of
 from chronik._topics.processes.guard import BEAT_S, Guard
 from chronik._topics.processes.last_verdicts import give_last_verdicts
 from chronik._topics.processes.link import Link
@@ -38,7 +36,7 @@ class Supervised:
         self._memory_bytes_max: int | None = arguments.max_memory
         self._has_metrics = arguments.port is not None
         self._workers: Sequence[Worker] = ()
-        self._relay: Relay | None = None
+        self._probes = probes_of((), None)
         self._has_started = False
         self._stuck_looks = 0
         CRASHES.on_begin = lambda place: guard.tell(suspect=place)
@@ -46,8 +44,8 @@ class Supervised:
 
     def attach(self, workers: Sequence[Worker], relay: Relay | None) -> None:
         self._workers = workers
-        self._relay = relay
-        self._stop.settle_calls = partial(self._finish, workers)
+        self._probes = probes_of(workers, relay)
+        self._stop.settle_calls = self._finish
         atexit.register(self.report)
         threading.Thread(target=self._keep_reporting, name="chronik-status", daemon=True).start()
 
@@ -69,7 +67,7 @@ class Supervised:
         """Stop the process if a call is stuck, or it has passed its memory. The other calls may take their time."""
         if not any(worker.finished or worker.busy for worker in self._workers):
             self.check_memory()
-        stuck = next(filter(None, (worker.timeouts.problem(monotonic()) for worker in self._workers)), None)
+        stuck = self._probes.live_problem()
         self._stuck_looks = 0 if stuck is None or is_debugged() else self._stuck_looks + 1
         reason = self._excess_of_memory()
         if stuck is not None and self._stuck_looks >= STUCK_LOOKS:
@@ -82,12 +80,12 @@ class Supervised:
         self._link.send(
             has_started=self._has_started,
             is_leaving=self._stop.is_requested,
-            problem=health_problem(self._workers, self._relay),
-            metrics=handler_metrics(self._workers) if self._has_metrics else [],
+            problem=self._probes.health_problem(),
+            metrics=self._probes.handler_metrics() if self._has_metrics else [],
         )
 
-    def _finish(self, workers: Sequence[Worker]) -> None:
-        give_last_verdicts(workers)
+    def _finish(self) -> None:
+        give_last_verdicts(self._workers)
         self.report()
 
     def _excess_of_memory(self) -> str | None:
@@ -115,4 +113,4 @@ class Supervised:
 
     def _send_gauges(self) -> None:
         """It asks the database, which may hang."""
-        self._link.send(gauges=relay_metrics(self._relay))
+        self._link.send(gauges=self._probes.relay_metrics())

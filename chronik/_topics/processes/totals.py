@@ -16,12 +16,12 @@ def combined(texts: Iterable[Iterable[str]]) -> list[str]:
     families: dict[str, dict[str, float | None]] = {}
     for lines in texts:
         for line in lines:
+            name = _name_of(line)
+            family = families.setdefault(name, {})
             if line.startswith("#"):
-                families.setdefault(line.split()[2], {})[line] = None
+                family[line] = None
                 continue
             series, _, text = line.rpartition(" ")
-            name = series.partition("{")[0]
-            family = families.setdefault(name, {})
             before = family.get(series)
             value = int(text) if text.isdecimal() else float(text)
             combine: Callable[[float, float], float] = _RULES.get(name, operator.add)
@@ -40,7 +40,7 @@ def without_up(lines: Iterable[str]) -> list[str]:
 
 
 def _name_of(line: str) -> str:
-    return line.split()[2] if line.startswith("#") else line.partition("{")[0]
+    return line.split()[2] if line.startswith("#") else line.split()[0].partition("{")[0]
 
 
 def own_lines(wanted: int, healthy: int, replacements: Mapping[str, int]) -> Iterator[str]:
