@@ -77,7 +77,8 @@ async def on_own_thread(function: Callable[[], Result]) -> Result:
 
 def _is_free_delivery(job: Job) -> bool:
     """A job that was postponed while it repeated its last attempt is beyond its limit, too, although it has not failed."""
-    return job.ending == Ending.POSTPONED or (job.ending == Ending.UNKNOWN and job.delivery <= FREE_DELIVERIES)
+    has_not_failed = job.ending in (Ending.POSTPONED, Ending.INTERRUPTED)
+    return has_not_failed or (job.ending == Ending.UNKNOWN and job.delivery <= FREE_DELIVERIES)
 
 
 class Part(Protocol):

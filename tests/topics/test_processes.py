@@ -313,7 +313,8 @@ def test_a_job_keeps_its_attempts_if_another_crashes_the_process_during_its_turn
         shop.wait(lambda: shop.kafka.lag("untimed") == 0)
         of_victim, of_segfault = sorted(reasons(shop.kafka, "untimed", 2))
     assert of_victim.startswith("KeyError") and "has crashed" in of_segfault
-    assert [attempt for attempt, _ in shop.calls("victim")] == expected
+    seen = [attempt for attempt, _ in shop.calls("victim")]
+    assert seen[: len(expected)] == expected and max(seen) == max(expected), "a further crash may repeat only its last call"
     assert [attempt for attempt, _ in shop.calls("segfault")] == [1, 1, *range(1, attempts + 1)]
 
 
