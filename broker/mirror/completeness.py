@@ -1,10 +1,12 @@
 """Judges whether a move is complete, for `status`, `verify` and `promote`.
 
-It is complete if every selected topic, record and group offset that the source had when the check began is here. What cannot be checked is missing.
+It is complete if every selected topic, record and group offset that the source had when the check began is here, and if the jobs and letters
+that it had finished are finished here. What cannot be checked is missing.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 
 from broker.metadata.image import MetadataImage
@@ -15,12 +17,17 @@ from broker.mirror.connection import SourceError
 from broker.mirror.context import MirrorContext
 from broker.mirror.copy import is_another_topic
 from broker.mirror.following import wanted_topics
-from broker.mirror.positions import GroupOffsets, offset_of, source_groups
+from broker.mirror.positions import GroupOffsets, letter_places, offset_of, source_groups
+from broker.mirror.queues import SourceQueues, Told
 from broker.mirror.returning import ReturnRequest
 from broker.mirror.running import ROUND_MS
 from broker.mirror.service import Mirrors
 from broker.mirror.source import LATEST, Place, Source, Topics, leaders_of
 from broker.mirror.status import TEXTS_MAX, partitions_of, texts_of
+from broker.partition.positions import Stored, effect_of
+from broker.partition.shares import PackedProgress, Progress
+from broker.settings.share_groups import LETTERS
+from chronik._base.errors import DamageError
 from chronik._kafka.errors import KafkaError
 
 ARRIVAL_MS, POLL_MS = ROUND_MS + 2_000, 250
@@ -63,7 +70,7 @@ class Completeness:
     async def missing(self) -> list[str]:
         try:
             texts = await self.of_earlier_stages(with_groups=True) + await self._of_copies()
-        except (SourceError, KafkaError) as error:
+        except (SourceError, KafkaError, DamageError) as error:
             texts = [f"the check has failed: {error}"]
         return texts if len(texts) <= TEXTS_MAX else [*texts[:TEXTS_MAX], f"and {len(texts) - TEXTS_MAX} more"]
 
@@ -110,9 +117,13 @@ class Completeness:
         groups = await source_groups(self._source, set(names))
         ends = await self._source.offsets(leaders_of(topics[name] for name in names), LATEST)
         stop_ms = clock.now_ms() + (0 if self._mirror.paused else ARRIVAL_MS)
+        positions = None
         while True:
             try:
                 texts = await self._records_behind(topics, ends) or await self._groups_behind(names, groups, ends)
+                if not texts:
+                    positions = positions or await self._source_positions(names, groups, ends)
+                    texts = await self._queues_behind(positions, ends)
             except KafkaError as error:
                 texts = [error.message]
             if not texts or clock.now_ms() >= stop_ms:
@@ -138,3 +149,29 @@ class Completeness:
             for name, group in theirs.items()
             if any(offset_of(ours, name, place) < min(one.offset, ends.get(place, -1)) for place, one in group.offsets.items())
         ]
+
+    async def _source_positions(self, topics: Sequence[str], groups: Mapping[str, GroupOffsets], ends: Mapping[Place, int]) -> dict[str, Told]:
+        """The topics must be here, because their settings show which have dead letters."""
+        image = self._context.image()
+        letters = [place for place in letter_places(image, topics) if ends.get(place)]
+        return await SourceQueues(self._source, image).of_all(groups, letters)
+
+    async def _queues_behind(self, theirs: Mapping[str, Told], ends: Mapping[Place, int]) -> list[str]:
+        """One delayed job or open letter keeps the first offset of a position still, whatever ends after it."""
+        texts = set()
+        for place, end in ends.items():
+            wanted = {name: position for name, told in theirs.items() if (position := told.get(place)) is not None}
+            partition = self._context.image().partition(*place)
+            if not wanted or partition is None:
+                continue
+            ours = await self._context.stored_positions(partition.group_id)
+            for name, position in wanted.items():
+                if await asyncio.to_thread(_would_repeat, position, ours.get(name), end):
+                    of_letters = f"dead letters of {place[0]} are closed in the source, but not here"
+                    texts.add(of_letters if name == LETTERS else f"group {name} has finished jobs in the source that are unfinished here")
+        return sorted(texts)
+
+
+def _would_repeat(theirs: PackedProgress, ours: PackedProgress | None, end: int) -> bool:
+    """Raises DamageError."""
+    return effect_of(theirs.unpack(), Progress(0) if ours is None else ours.unpack(), Stored(range(end))).repeats > 0

@@ -15,9 +15,11 @@ import msgspec
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_7, is_finalized
 from broker.mirror.connection import CLIENT_ID, ForbiddenGroupError, SourceError, UnsupportedError, check_code
+from broker.mirror.positions import GroupOffsets
 from broker.mirror.source import SHARE, Place, Source
 from broker.partition.positions import unread_from
 from broker.partition.shares import PackedProgress
+from broker.settings.share_groups import LETTERS
 from chronik._base.errors import DamageError
 from chronik._jobs.queries import END, JobAnswer, JobQuery
 from chronik._kafka.errors import ErrorCode
@@ -53,6 +55,16 @@ class SourceQueues:
 
     async def of_group(self, broker: int, group: str, places: Sequence[Place]) -> Told:
         return await self._ask(broker, group, places, letters=False)
+
+    async def of_all(self, groups: Mapping[str, GroupOffsets], letters: Sequence[Place]) -> dict[str, Told]:
+        """Return the positions of the share groups among `groups`, and as `LETTERS` the indexes of the partitions in `letters`."""
+        if not self._is_wanted:
+            return {}
+        told = {LETTERS: await self.of_letters(await self._source.groups(), letters)} if letters else {}
+        for name, group in groups.items():
+            if group.share:
+                told[name] = await self.of_group(await self._source.coordinator(name), name, list(group.offsets))
+        return told
 
     async def of_letters(self, groups: Sequence[tuple[int, ListedGroup]], places: Sequence[Place]) -> Told:
         """An index has no coordinator, so that of any group passes the question on."""

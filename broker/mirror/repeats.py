@@ -9,6 +9,7 @@ from broker.metadata.image import MetadataImage
 from broker.mirror.positions import GroupOffsets, letter_places, source_groups
 from broker.mirror.queues import SourceQueues
 from broker.mirror.source import EARLIEST, LATEST, Place, Source, leaders_of
+from broker.settings.share_groups import LETTERS
 
 ONLY_OFFSETS = "only Chronik 0.7.0 or later, with the upgrade finalized on both sides, copies more than the first unfinished offset"
 
@@ -53,15 +54,14 @@ async def of_promotion(source: Source, image: MetadataImage, topics: Collection[
         return repeats
     leaders = leaders_of((await source.topics(topics)).values())
     ends = await source.offsets(leaders, LATEST)
-    queues = SourceQueues(source, image)
+    used = [place for place in letters if ends.get(place)]
+    told = await SourceQueues(source, image).of_all(groups, used)
     for name, group in sorted(groups.items()):
-        told = await queues.of_group(await source.coordinator(name), name, list(group.offsets))
-        repeats.add_jobs(name, finished_after_offset(group, {place: end for place, end in ends.items() if place not in told}), ONLY_OFFSETS)
+        untold = {place: end for place, end in ends.items() if place not in told.get(name, ())}
+        repeats.add_jobs(name, finished_after_offset(group, untold), ONLY_OFFSETS)
         if group.active:
             repeats.add_jobs(name, unfinished(group, ends), "its members in the source may still finish them")
-    used = [place for place in letters if ends.get(place)]
-    told = await queues.of_letters(await source.groups(), used) if used else {}
-    starts = await source.offsets({place: leaders[place] for place in used if place not in told}, EARLIEST)
+    starts = await source.offsets({place: leaders[place] for place in used if place not in told.get(LETTERS, ())}, EARLIEST)
     repeats.add_letters({place: ends[place] - start for place, start in starts.items()}, "the source does not tell which are closed")
     return repeats
 

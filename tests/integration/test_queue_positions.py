@@ -210,6 +210,25 @@ def test_a_promoted_mirror_has_the_jobs_and_letters_of_its_source(cluster, tmp_p
         assert not target.surprises()
 
 
+def test_a_mirror_is_complete_only_with_the_finished_jobs_and_closed_letters(cluster, tmp_path):
+    old = Queue(cluster, "compared").create()
+    old.work("bad1", "bad2")
+    old.send("a")
+    with with_bucket(tmp_path, 1) as target:
+        ctl(target, f"mirror create old --from {cluster.bootstrap} --topics compared,dlq.compared")
+        wait_until("a complete mirror", lambda: kraft_ctl(target, "mirror", "status", "old").returncode == 0)
+        ctl(target, "mirror pause old")
+        old.work()
+        old.discard("bad2")
+        assert json.loads(kraft_ctl(target, "mirror", "status", "old", "--format", "json").stdout)["missing"] == [
+            "dead letters of dlq.compared are closed in the source, but not here",
+            "group compared has finished jobs in the source that are unfinished here",
+        ]
+        ctl(target, "mirror resume old")
+        wait_until("a complete mirror", lambda: kraft_ctl(target, "mirror", "status", "old").returncode == 0)
+        assert lags_of(target, "compared") == [2]
+
+
 def go_back(old, new):
     """The aborted record and the markers do not go back, so the later jobs get other offsets."""
     new.work("bad3")

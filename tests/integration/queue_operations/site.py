@@ -220,7 +220,7 @@ class Site:
             return [(number, record.value.decode()) for records in found for number, record in records]
 
     def has_copied(self, source, queue):
-        """`mirror status` compares only first offsets. This compares the unfinished jobs, the open letters and the pause."""
+        """`mirror status` compares only what has ended. This compares the unfinished jobs, the open letters and the pause."""
         places = [(queue.topic, number, False) for number in range(queue.partitions)] + [(f"dlq.{queue.group}", 0, True)]
 
         def state(cluster):
