@@ -35,6 +35,8 @@ class GroupOffsets(msgspec.Struct, frozen=True):
     offsets: dict[Place, Offset]
     lags: dict[Place, int] = {}
     """A share group has so many unfinished records, where that is known."""
+    has_had_members: bool = False
+    """It is known only for the share groups of this cluster."""
 
 
 class OwnGroups(msgspec.Struct, frozen=True):
@@ -83,7 +85,8 @@ async def own_groups(context: MirrorContext, topics: Set[str]) -> OwnGroups:
                 stored = (((topic, number), one) for topic, found in entry.offsets.items() if topic in topics for number, one in found.items())
                 offsets = {place: Offset(one.offset, one.metadata, one.leader_epoch == COPIED_EPOCH) for place, one in stored}
             if offsets:
-                groups[name] = GroupOffsets(isinstance(managed, ShareGroup), listed.state not in IDLE, offsets, lags)
+                has_had_members = isinstance(managed, ShareGroup) and managed.has_had_members
+                groups[name] = GroupOffsets(isinstance(managed, ShareGroup), listed.state not in IDLE, offsets, lags, has_had_members)
     return OwnGroups(len(machines), groups)
 
 

@@ -57,7 +57,7 @@ class Outcome(msgspec.Struct):
     earlier: list[str] = []
     missing: list[str] = []
     repeated_jobs: int = 0
-    """At most so many jobs that the source has finished will run again."""
+    """At most so many finished jobs will run again."""
     reopened_letters: int = 0
     """At most so many dead letters that the source has closed will be open here. A forced promotion cannot count them."""
 
@@ -96,7 +96,8 @@ class Promotion:
         outcome.warnings += texts_of((one, one.warning) for one in partitions)
         if request.force and copies:
             outcome.warnings += _losses(partitions)
-            await self._count_unfinished(partitions)
+            ends = {(one.topic, one.partition): one.end_offset or 0 for one in partitions}
+            self._note(await repeats.of_forced_promotion(self._mirrors, ends))
         if request.dry_run or (copies and not request.force and not await self._is_complete(partitions)):
             return outcome
         checked = tuple((topic.topic_id, len(topic.partitions)) for topic in copies)
@@ -125,7 +126,7 @@ class Promotion:
         if not is_finalized(context.image(), RELEASE_0_3):
             warnings.append("topics that are promoted before chronik upgrade finalize cannot be reverted")
         warnings += await Belongings(context, mirror, self._source, request.dry_run).review()
-        self._note(await repeats.of_promotion(self._source, context.image(), coming))
+        self._note(await repeats.of_promotion(self._mirrors, self._source, coming))
         if not request.dry_run:
             await self._follow_source()
         elif request.ignore_groups:
@@ -137,15 +138,6 @@ class Promotion:
         self._outcome.warnings += counted.warnings
         self._outcome.repeated_jobs = counted.jobs
         self._outcome.reopened_letters = counted.letters
-
-    async def _count_unfinished(self, partitions: Sequence[PartitionStatus]) -> None:
-        ends = {(one.topic, one.partition): one.end_offset or 0 for one in partitions}
-        try:
-            groups = await self._mirrors.group_offsets(sorted({name for name, _ in ends}))
-        except KafkaError as error:
-            self._outcome.warnings.append(f"jobs may run again that cannot be counted: {error.message}")
-        else:
-            self._note(repeats.of_forced_promotion(groups, ends))
 
     async def _partitions(self, copies: Sequence[TopicImage]) -> list[PartitionStatus]:
         """A forced promotion waits for an election, too: only a leader can say what its partition lacks."""

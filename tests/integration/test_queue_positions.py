@@ -229,6 +229,22 @@ def test_a_mirror_is_complete_only_with_the_finished_jobs_and_closed_letters(clu
         assert lags_of(target, "compared") == [2]
 
 
+def test_a_promotion_counts_the_jobs_that_workers_may_have_run_in_the_copy(cluster, tmp_path):
+    old = Queue(cluster, "early").create()
+    old.work("a")
+    old.send("b", "c")
+    with with_bucket(tmp_path, 1) as target:
+        ctl(target, f"mirror create old --from {cluster.bootstrap} --topics early,dlq.early")
+        wait_until("the position", lambda: lags_of(target, "early") == [4])
+        new = Queue(target, "early")
+        assert new.work() == ["b", "c"]
+        ctl(cluster, "jobs early cancel --key c --yes")
+        plan = data(target, "mirror promote old --dry-run")
+        assert plan["repeated_jobs"] == 3 and "group early has had members here before the promotion" in str(plan["warnings"])
+        ctl(target, "mirror promote old --quiet-for 1ms --yes --timeout 60")
+        assert new.work("d") == ["b", "d"]
+
+
 def go_back(old, new):
     """The aborted record and the markers do not go back, so the later jobs get other offsets."""
     new.work("bad3")
