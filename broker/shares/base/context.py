@@ -27,6 +27,9 @@ CACHED_GROUPS_MAX = 2_000
 WARN_EVERY_MS = 60_000
 BLOCKED = Trouble("queue_blocked", "see docs/operations/queues.md", after_ms=10_000, expires_ms=15_000)
 LOST = Trouble("queue_records_lost", "set share.retention.hold.enable=true for the group, or keep records for longer", expires_ms=600_000)
+DISPLACED = Trouble(
+    LOST.code, "set share.retention.hold.enable=true for groups that must keep their jobs, and delete unused ones", expires_ms=600_000
+)
 EXPIRED = Trouble(
     "queue_locks_expire",
     "raise share.record.lock.duration.ms for the group, lower max.poll.records, or renew the locks",

@@ -18,7 +18,7 @@ from broker.metadata.levels import RELEASE_0_7, is_finalized
 from broker.metadata.operations.controller import sleep
 from broker.settings import int_setting
 from broker.shares.base.cluster import Cluster
-from broker.shares.base.context import ShareContext
+from broker.shares.base.context import DISPLACED, ShareContext
 from broker.shares.base.peers import PeerCall
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.delivery.table import QueueTable
@@ -154,6 +154,8 @@ class GroupExpiry:
                 raise
             return False
         log.log(logging.WARNING if due else logging.INFO, "share group %r has expired with %d unfinished jobs, because %s", name, due, reason)
+        if due:  # its own counters are gone
+            self._context.troubles.report(DISPLACED, f"share group {name!r} has lost its place and {due} unfinished jobs to a new group", name, due)
         return True
 
     def _is_kept(self, group: ShareGroup) -> bool:

@@ -9,7 +9,7 @@ from broker.metadata.operations.operations import ConfigChange, EmptyTrash, Rest
 from broker.node.parts.consumer_lag import Waiting
 from broker.settings.broker import KEEP_DELETED
 from broker.settings.share_groups import RETENTION_HOLD, TAKES_LETTERS, TOPIC_GROUP
-from broker.shares.base.context import BLOCKED, LOST
+from broker.shares.base.context import BLOCKED, DISPLACED, LOST
 from broker.shares.delivery.table import RUN_BYTES
 from broker.shares.operators.expiry import UNUSED_MS_MIN
 from chronik._jobs.delays import DELIVER_AT
@@ -316,3 +316,5 @@ def test_a_group_that_has_just_left_keeps_its_place_for_a_while(monkeypatch, cap
     assert visit(bench, "g") == (0, []) and set(bench.partition().shares.groups) == {"old"}
     assert visit(bench, "g", 2 * UNUSED_MS_MIN) == (0, [0]) and groups(bench) == {"g"}
     bench.until(lambda: "'old' has expired with 1 unfinished jobs" in caplog.text)
+    assert shown(bench)[DISPLACED] == ["share group 'old' has lost its place and 1 unfinished jobs to a new group"]
+    assert LOST.code in [problem.code for problem in bench.process.node.health.own_problems()]
