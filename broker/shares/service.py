@@ -38,7 +38,7 @@ class ShareService:
         self._tokens = TokenRequests(context, cluster)
         self.table = QueueTable(context, partitions, DeadLetterWriter(context, cluster, partitions).add, self._new_queue)
         self._replacements = Replacements(context, cluster, self.table)
-        self.letters = LetterRequests(context, cluster, self.table)
+        self.letters = LetterRequests(context, cluster, self.table, find)
         self.holds = RetentionHolds(context, cluster, self.letters.awaits_index)
         self.sessions = Sessions(context, self.table)
         self.starter = QueueStarter(context, cluster)

@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 
 from broker.metadata.image import TopicImage
-from broker.metadata.levels import RELEASE_0_6, check_finalized, is_finalized
+from broker.metadata.levels import RELEASE_0_6, RELEASE_0_7, check_finalized, is_finalized
 from broker.metadata.operations.controller import sleep
 from broker.partition.partition import Partition
 from broker.shares.base.cluster import Cluster
@@ -19,6 +19,7 @@ from broker.shares.dead_letters.index import DeadLetterIndex, label_of
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.delivery.table import QueueTable
 from broker.shares.operators.job_requests import Spans, check_query, check_spans, checked_partition, position_answer, read_below
+from broker.shares.operators.positions import FindPartition
 from broker.shares.reports.job_scan import JobScan
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX
 from chronik._jobs.queries import ACTION_RECORDS_MAX, END, ActionResult, JobAnswer, JobQuery, LetterAction, portions
@@ -32,10 +33,11 @@ _NO_ROOM = "their leader has room only for the oldest; resend or discard these, 
 class LetterRequests:
     """Forwards these requests from any node, and answers them on the leader. All methods but `awaits_index` raise KafkaError."""
 
-    def __init__(self, context: ShareContext, cluster: Cluster, table: QueueTable) -> None:
+    def __init__(self, context: ShareContext, cluster: Cluster, table: QueueTable, find: FindPartition) -> None:
         self._cluster = cluster
         self._context = context
         self._table = table
+        self._find = find
         self._queries = PeerCall(cluster.peers, "share.letters.list", tuple[str, bytes, JobQuery], JobAnswer, self._serve_query)
         self._actions = PeerCall(cluster.peers, "share.letters.close", tuple[str, bytes, LetterAction, Spans], int, self._serve_action)
         self._progress = PeerCall(cluster.peers, "share.letters.progress", tuple[str, bytes, int], int, self._serve_progress)
@@ -81,14 +83,16 @@ class LetterRequests:
         return total
 
     async def discard_all(self, group: str) -> None:
-        """Close the open letters in the group's dead-letter topic, because the group is deleted."""
+        """Close the open letters of a group that is deleted, also in the deleted topics that can come back as its dead-letter topic."""
         image = self._context.image()
-        topic = image.topics.get(self._context.settings(group).dead_letter_topic)
-        if topic is None or not is_finalized(image, RELEASE_0_6):
-            return
-        for partition in topic.partitions:
-            if partition.group_id not in image.lost:
-                await self._discard_partition(group, topic, partition.partition)
+        name = self._context.settings(group).dead_letter_topic
+        topics = [image.topics[name]] if name in image.topics and is_finalized(image, RELEASE_0_6) else []
+        if is_finalized(image, RELEASE_0_7):  # older leaders do not answer for a deleted topic
+            topics += [one.topic for one in image.trash.values() if one.topic.name == name]
+        for topic in topics:
+            for partition in topic.partitions:
+                if partition.group_id not in image.lost:
+                    await self._discard_partition(group, topic, partition.partition)
 
     async def _discard_partition(self, group: str, topic: TopicImage, index: int) -> None:
         """An index without room learns of newer letters when older ones are closed, so an answer with letters is never the last."""
@@ -118,7 +122,9 @@ class LetterRequests:
         partition = queues.partition
         name = index_name(partition.topic_id)
         has_own_records = partition.log_start_offset < partition.high_watermark and not partition.config.is_copy
-        if name not in queues.queues and has_own_records and takes_letters(self._context.image().topics_by_id.get(partition.topic_id)):
+        image = self._context.image()
+        topic = image.trash[partition.topic_id].topic if partition.topic_id in image.trash else image.topics_by_id.get(partition.topic_id)
+        if name not in queues.queues and has_own_records and takes_letters(topic):
             queues.reset(name, partition.log_start_offset, lambda _: None)
 
     async def _index(self, queues: PartitionQueues, group: str) -> DeadLetterIndex | None:
@@ -165,7 +171,7 @@ class LetterRequests:
 
     async def _serve_query(self, question: tuple[str, bytes, JobQuery]) -> JobAnswer:
         group, partition_id, query = question
-        queues = self._table.get(GroupId(partition_id))
+        queues = self._table.led(self._find(GroupId(partition_id)))
         if query.position:
             return position_answer(self._context, queues.partition, index_name(queues.partition.topic_id))
         end_offset = queues.partition.high_watermark
@@ -187,7 +193,7 @@ class LetterRequests:
         group, partition_id, action, spans = question
         if action != LetterAction.DISCARD and self._context.node.journal_full():  # discarded letters no longer keep the disk full
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "The disk is full; no letter was closed.")
-        queues = self._table.get(GroupId(partition_id))
+        queues = self._table.led(self._find(GroupId(partition_id)))
         index = await self._index(queues, group)
         if index is None or not spans:
             return 0

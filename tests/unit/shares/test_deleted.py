@@ -45,9 +45,9 @@ def submit(bench, operation):
     bench.wait(500)
 
 
-def trash(bench):
+def trash(bench, topic="jobs"):
     submit(bench, SetConfigs(4, "", (ConfigChange(KEEP_DELETED, "600000"),)))
-    bench.cluster.administrator.delete("jobs", bench.topic_id, lambda: None)
+    bench.cluster.administrator.delete(topic, bench.process.image.topics[topic].topic_id, lambda: None)
     bench.until(lambda: bench.process.image.trash)
 
 
@@ -193,6 +193,18 @@ def test_a_restored_topic_is_not_held_by_a_group_that_was_deleted_meanwhile(has_
     assert bench.process.image.topics["jobs"].configs == SHORT
     bench.until(lambda: bench.partition().log_start_offset == 2)
     assert "g" not in bench.process.member.consumer_lag.groups
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_restored_topic_has_no_open_letters_of_a_group_that_was_deleted_meanwhile(restarts):
+    bench = with_letters(3)
+    bench.beat("a", -1)
+    trash(bench, "dlq.g")
+    if restarts:
+        bench.restart()
+    assert not delete_group(bench)
+    submit(bench, RestoreTopic("dlq.g"))
+    assert [state(bench, offset) for offset in range(3)] == [LetterState.DISCARDED] * 3
 
 
 def test_a_group_has_no_problem_with_a_deleted_topic():
