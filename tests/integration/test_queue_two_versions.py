@@ -59,6 +59,11 @@ def test_a_cluster_goes_back_after_a_reset_a_deletion_and_restores(released, tmp
         assert counts(data(cluster, "group reset replayed --to-offset 2"), "kept_jobs") == (3, 2, 0)
         assert "1 open dead letter" in ctl(cluster, "group delete deleted --yes")
         restored.work("b")
+        is_mixed = len(upgraded) < len(cluster.nodes)  # a restore by the last release opens closed letters
+        preview = ctl(
+            cluster, f"backup restore dlq.restored --at {at_ms} {KEEP} --dry-run", admin=f"{cluster.nodes[2].host}:{cluster.nodes[2].admin}"
+        )
+        assert ("closed dead letters may be open again" in preview) == is_mixed
         for topic in ("restored", "dlq.restored"):
             restore(cluster, f"{topic} --at {at_ms} {KEEP} --yes")
             ctl(cluster, f"topic delete {topic}-replaced --yes")
@@ -67,7 +72,6 @@ def test_a_cluster_goes_back_after_a_reset_a_deletion_and_restores(released, tmp
         assert (replayed.work(), replayed.states()) == (["a", "bad1", "bad2"], {})
         assert "deleted" not in ctl(cluster, "group list")
         assert (restored.work("next"), restored.states()) == (["next"], {"delayed": 2})
-        is_mixed = len(upgraded) < len(cluster.nodes)  # a restore by the last release opens closed letters
         assert restored.letters() == ["bad2"] or (is_mixed and restored.letters() == ["bad1", "bad2"])
         assert not cluster.surprises()
 

@@ -36,7 +36,7 @@ from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
 from broker.remote.bucket import Readable
 from broker.settings.broker import OPEN_WITHOUT_ACLS
-from broker.settings.share_groups import LETTERS
+from broker.settings.share_groups import LETTERS, enables_letters
 from chronik._jobs.settings import SCHEDULE_PREFIX
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -127,6 +127,8 @@ class RestoreRequests:
             *(_group_remarks(groups, is_finalized_now) if keeping is None else ()),
             *definition.remarks,
         ]
+        if enables_letters(saved.topic.configs) and not self._keeps_closed_letters(is_renamed=name != topic):
+            remarks.append("closed dead letters may be open again, because the upgrade to 0.7.0 is not finished")
         if name.startswith(SCHEDULE_PREFIX) and name == topic:
             remarks.append("the schedule skips the ticks that are due before the restore ends, because they may have run")
         if at_ms is None and has_predecessor(image, saved.topic):
@@ -158,6 +160,12 @@ class RestoreRequests:
         restoration = Restoration(new.topic_id, source_id, manifest.number, manifest.time_ms, offsets, "; ".join(remarks), positions, later=later)
         operation = StartRestore(new, restoration, what, self._base.wall_time_ms(), bytes_per_second, keep_as if present is not None else "")
         return {"task": str(await self._submit(operation)), **answer}
+
+    def _keeps_closed_letters(self, is_renamed: bool) -> bool:
+        """Any node may come to store the positions, and one of 0.6.0 leaves out those of letters."""
+        image = self._base.image()
+        are_all_upgraded = all(broker.feature_level >= RELEASE_0_7 for broker in image.brokers.values())
+        return is_finalized(image, RELEASE_0_7) or (are_all_upgraded and not is_renamed)
 
     async def _count_jobs(self, found: Found, saved: SavedTopic, groups: Sequence[SavedGroup], present: TopicImage | None) -> Json:
         """A count never prevents the restore, which also helps if a partition is lost."""
