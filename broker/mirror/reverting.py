@@ -40,7 +40,9 @@ REPARTITION = "-repartition"
 """Kafka Streams deletes the records of the topics with this suffix when it has processed them."""
 CANCELLED = "a revert that was cancelled has given their records other offsets in the source"
 DIVERGED = "they follow records that only the source has, and which are still to be read there"
-BARE_LETTERS = "name their jobs only by offset; if transactions or compaction have left gaps here, resend them first, or they will name other jobs"
+BARE_LETTERS = (
+    "name their jobs only by offset; if transactions or compaction have left gaps here, resend them first, or they will not find their jobs"
+)
 
 Groups = Mapping[str, GroupOffsets]
 

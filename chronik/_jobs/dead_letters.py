@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from typing import NamedTuple
+from zlib import crc32
 
 from chronik._jobs.headers import Way, passed_on
 from chronik._kafka.records.reader import Record
@@ -11,6 +12,8 @@ from chronik._kafka.records.reader import Record
 HEADER_PREFIX = "__dlq.errors."
 MESSAGE_HEADER = HEADER_PREFIX + "message"
 COUNT_HEADER = HEADER_PREFIX + "delivery.count"
+CHECKSUM_HEADER = HEADER_PREFIX + "chronik.checksum"
+"""Not in Kafka: a letter without a copy of its job has the checksum of the job's key and value."""
 RESENT_FOR = HEADER_PREFIX + "resent.for"
 """Not in Kafka: it names the group whose dead letter this record repeats. The other groups have had the original."""
 DEDUPLICATION_HEADER = HEADER_PREFIX + "chronik.deliver.once"
@@ -52,6 +55,19 @@ def reason_of(letter: Record) -> str:
 
 def has_content(letter: Record) -> bool:
     return letter.key is not None or letter.value is not None
+
+
+def checksum_of(job: Record) -> bytes:
+    return b"%08x" % crc32(job.value or b"", crc32(job.key or b""))
+
+
+def is_job_of(letter: Record, found: Record) -> bool:
+    """Return whether the record at a letter's origin is still its job. A revert, a restore or a new topic can give that offset to another.
+
+    A letter of Kafka or of Chronik 0.6.0 has no checksum, and is believed.
+    """
+    checksum = dict(letter.headers).get(CHECKSUM_HEADER)
+    return checksum is None or checksum == checksum_of(found)
 
 
 def unmarked(record: Record) -> Record:

@@ -55,6 +55,7 @@ HEADERS = {
     "__dlq.errors.group": _OF_LETTER,
     "__dlq.errors.delivery.count": _OF_LETTER,
     "__dlq.errors.message": _OF_LETTER,
+    "__dlq.errors.chronik.checksum": _OF_LETTER,
 }
 
 

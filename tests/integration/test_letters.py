@@ -139,6 +139,20 @@ def test_letters_are_found_by_their_place_origin_and_exception(shop):
     assert commonest(shop.client, "copying") == [{"state": "dead", "exception": REJECTED, "jobs": 3, "example": REJECTED}]
 
 
+def test_a_letter_without_a_copy_takes_no_other_record_for_its_job(shop):
+    shop.fail(b"0", b"1")
+    for consumer in shop.consumers.values():
+        consumer.close()
+    topics.delete(shop.client, ["jobs"])
+    topics.create(shop.client, "jobs", 2, -1, {})
+    with Producer(shop.client) as producer:
+        producer.write("jobs", [Record(0, -1, b"0", b"job"), Record(0, -1, b"1", b"another job")], [0, 1])
+    share_groups.reset(shop.client, "pointing", {("jobs", 0): 1, ("jobs", 1): 1})
+    assert set(shop.open("pointing")) == {b"0", None}
+    resent = letters.resend(shop.client, "pointing", shop.list("pointing").targets())
+    assert (resent.count, resent.missing, set(shop.open("pointing"))) == (1, [("jobs", 1, 0, "pointing")], {None})
+
+
 def test_letters_that_an_earlier_command_has_sent_are_not_open(shop):
     shop.fail(b"0", b"1")
     places = shop.open("copying")

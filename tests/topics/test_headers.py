@@ -18,7 +18,7 @@ from tests.topics.support import client_of
 
 FAR = "2100-01-01T00:00:00+00:00"
 ALL = dict.fromkeys(HEADERS, "1") | {"chronik.deliver.at": FAR, "chronik.types": "day=date", "tenant": "ada"}
-OF_LETTER = {f"__dlq.errors.{name}" for name in ("topic", "partition", "offset", "group", "delivery.count", "message")}
+OF_LETTER = {f"__dlq.errors.{name}" for name in ("topic", "partition", "offset", "group", "delivery.count", "message", "chronik.checksum")}
 first = chronik.Topic("first", dict)
 second = chronik.Topic("second", dict)
 

@@ -9,7 +9,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.runs import Run
 from broker.shares.reading.window import Window
 from broker.shares.state.attempts import Cause
-from chronik._jobs.dead_letters import HEADER_PREFIX
+from chronik._jobs.dead_letters import CHECKSUM_HEADER, HEADER_PREFIX, checksum_of, has_content
 from chronik._jobs.record_ids import identified
 from chronik._kafka.records.batch import HEADER_BYTES
 from chronik._kafka.records.builder import build_batch
@@ -107,6 +107,8 @@ class LetterBatch:
         facts = {**self._origin._asdict(), "offset": record.offset, "delivery.count": run.deliveries, "message": message}
         headers = [(HEADER_PREFIX + name, str(value).encode()) for name, value in facts.items()]
         if not copies:
+            if has_content(record):
+                headers.append((CHECKSUM_HEADER, checksum_of(record)))
             return Record(0, self._wall_ms, None, None, headers)
         job = identified(record, self._origin.topic, self._origin.partition)
         own_headers = [header for header in job.headers if not header[0].startswith(HEADER_PREFIX)]

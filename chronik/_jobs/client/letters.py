@@ -17,7 +17,7 @@ from chronik._jobs.client.records import JobRecords
 from chronik._jobs.client.requests import Targets, ask, ask_all, check_action, send_action
 from chronik._jobs.client.resending import Resender, Resent, originals
 from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, fill_page, hiding, joined
-from chronik._jobs.dead_letters import COUNT_HEADER, Origin, has_content, origin_of, reason_of, unmarked
+from chronik._jobs.dead_letters import COUNT_HEADER, Origin, has_content, is_job_of, origin_of, reason_of, unmarked
 from chronik._jobs.queries import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception, portions
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError, UnsupportedApiError, ignoring
@@ -126,11 +126,16 @@ class LetterList:
                 attempts = int(count[:9]) if count.isdigit() else 0
                 yield Letter(Place(*tp, record.offset), origin, unmarked(record), attempts, reason_of(record), record.timestamp)
 
-    def _matches(self, tp: TopicPartition, records: Iterable[Record]) -> list[Letter]:
+    def _matches(self, tp: TopicPartition, records: list[Record]) -> list[Letter]:
         letters = list(self._from_origin(tp, records))
         jobs = self._originals([one.origin for one in letters if not has_content(one.record)])
-        completed = (replace(one, record=jobs[one.origin]) if one.origin in jobs else one for one in letters)
-        return [one for one in completed if self._wanted.key in (None, one.record.key)]
+        marked = {record.offset: record for record in records}
+
+        def completed(letter: Letter) -> Letter:
+            is_stored = letter.origin in jobs and is_job_of(marked[letter.place.offset], jobs[letter.origin])
+            return replace(letter, record=jobs[letter.origin]) if is_stored else letter
+
+        return [one for one in map(completed, letters) if self._wanted.key in (None, one.record.key)]
 
     def _originals(self, origins: list[Origin]) -> dict[Origin, Record]:
         jobs: dict[Origin, Record] = {}

@@ -87,7 +87,7 @@ class Plan:
         if running:
             yield f"a worker already had {running} of them: a call that has begun is not interrupted, and may still take effect"
         if missing:
-            yield f"{_jobs(missing)} stayed dead: the record is deleted, or the group no longer reads its topic"
+            yield f"{_jobs(missing)} stayed dead: the record is deleted or has moved, or the group no longer reads its topic"
         if unchanged > 0:
             since = {"run-now": "become due", "cancel": "finished or died"}.get(self.action, "been resent or discarded")
             yield f"{_jobs(unchanged)} had already {since}"

@@ -12,7 +12,7 @@ from typing import NamedTuple, Self
 from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.client.replaced import Search, search_newer
 from chronik._jobs.client.requests import ask
-from chronik._jobs.dead_letters import PROGRESS_SUFFIX, Origin, has_content, origin_of, resent, with_deduplication_id, with_original_offset
+from chronik._jobs.dead_letters import PROGRESS_SUFFIX, Origin, has_content, is_job_of, origin_of, resent, with_deduplication_id, with_original_offset
 from chronik._jobs.delays import DELIVER_AT, due_by
 from chronik._jobs.queries import JobQuery
 from chronik._jobs.record_ids import identified
@@ -36,7 +36,7 @@ class Resent:
 
     count: int = 0
     missing: list[Origin] = field(default_factory=list)
-    """These letters were left out: their job's record is deleted, or the group does not read its partition."""
+    """These letters were left out: their job's record is deleted or has moved, or the group does not read its partition."""
     replaced: int = 0
     """So many letters were closed without a copy, because their keys have newer values under `latest`."""
     unsure: list[Origin] = field(default_factory=list)
@@ -129,7 +129,8 @@ class Resender:
         own = [(origin, letter) for letter in letters if (origin := origin_of(letter)) is not None and origin.group == self._group]
         stored = {} if edited else originals(self._client, [origin for origin, letter in own if origin[:2] in self._tps and not has_content(letter)])
         for origin, letter in own:
-            original = identified(stored[origin], origin.topic, origin.partition) if origin in stored else None
+            is_stored = origin in stored and is_job_of(letter, stored[origin])
+            original = identified(stored[origin], origin.topic, origin.partition) if is_stored else None
             job = edited or (letter if has_content(letter) else original)
             if job is None or origin[:2] not in self._tps:
                 self._result.missing.append(origin)

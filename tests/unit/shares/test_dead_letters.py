@@ -1,6 +1,7 @@
 """Dead-letter topics (KIP-1191)."""
 
 from random import Random
+from zlib import crc32
 
 import pytest
 
@@ -28,6 +29,7 @@ def test_letters_say_where_and_why():
     assert not member.fetch((1, 1, Verdict.RELEASE), max_wait_ms=3000)
     first, second = bench.records("dlq.g")
     facts = {"topic": b"jobs", "partition": b"0", "offset": b"0", "group": b"g", "delivery.count": b"1", "message": b"Offset rejected by client."}
+    facts["chronik.checksum"] = b"%08x" % crc32(b"kv")
     assert (first.key, first.value, dict(first.headers)) == (None, None, {f"__dlq.errors.{name}": value for name, value in facts.items()})
     assert dict(second.headers)["__dlq.errors.delivery.count"] == b"2"
     assert bench.positions() == [(2, 0)]
