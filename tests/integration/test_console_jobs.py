@@ -105,6 +105,7 @@ def test_the_overview_has_a_queue_with_a_blocked_key_while_other_jobs_succeed(co
 def test_dialogs_count_the_jobs_that_they_drop(console, cluster):
     with client_of(cluster) as client:
         topics.create(client, "parcels", 1, 1, {})
+        topics.change_settings(client, "group", "packers", {"share.key.order.enable": "true"})
         share_groups.reset(client, "packers", {("parcels", 0): 0})
     send(cluster, "parcels", ("ada", "tea"), ("bob", "cake"), ("zoe", "jam"))
 
@@ -113,14 +114,15 @@ def test_dialogs_count_the_jobs_that_they_drop(console, cluster):
             console.open(page)
         (within or console.page).get_by_role("button", name=label).click()
         console.fill(fields, console.dialog)
-        expect(console.dialog).to_contain_text(f"This {text} of group packers in parcels")
+        expect(console.dialog).to_contain_text(f"{text} of group packers in parcels")
         console.photograph(f"losses {label}")
         console.dialog.get_by_role("button", name="Cancel").click()
 
-    counts("groups/packers", "Delete group", {}, "drops 3 unfinished jobs")
-    counts("topics/parcels/settings", "Delete topic", {}, "drops 3 unfinished jobs")
-    counts(None, "Delete records", {"Partition": "0", "Before offset": "1"}, "drops 1 unfinished job")
-    counts(None, "Edit", {"Value": "1000"}, "may drop 3 unfinished jobs", console.row("retention.bytes").last)
+    counts("groups/packers", "Delete group", {}, "This drops 3 unfinished jobs")
+    counts("topics/parcels/partitions", "Add partitions", {}, "may overtake 3 unfinished jobs")
+    counts("topics/parcels/settings", "Delete topic", {}, "This drops 3 unfinished jobs")
+    counts(None, "Delete records", {"Partition": "0", "Before offset": "1"}, "This drops 1 unfinished job")
+    counts(None, "Edit", {"Value": "1000"}, "This may drop 3 unfinished jobs", console.row("retention.bytes").last)
     with client_of(cluster) as client:
         groups.delete(client, "packers")
         topics.delete(client, ["parcels"])

@@ -1,4 +1,4 @@
-"""The jobs and open letters that a change would drop, for the dialogs that confirm it. These routes change nothing."""
+"""The jobs and open letters that a change would drop or put out of order, for the dialogs that confirm it. These routes change nothing."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Literal
 from fastapi import APIRouter, Response
 
 from chronik._jobs.client.losses import group_losses, loss_lines, record_losses, topic_losses
+from chronik._jobs.client.overtaking import overtaking_lines
 from chronik._jobs.client.setting_losses import setting_losses
 from chronik._jobs.queries import END
 from chronik._jobs.reports import JobLosses
@@ -38,3 +39,9 @@ def of_topic(visit: Reading, topic: Name, partition: Int | None = None, before: 
 def of_setting(visit: Reading, kind: Literal["topic", "broker"], owner: Name, name: Name, value: Name | None = None) -> Response:
     """Without `value`, the setting is unset."""
     return _worded(setting_losses(visit.client, kind, owner, {name: value}))
+
+
+@routes.get("/losses/partitions")
+def of_partitions(visit: Reading, topic: Name, partitions: Int) -> Response:
+    """`partitions` is the new total."""
+    return answer({"lines": overtaking_lines(visit.client, topic, partitions)})

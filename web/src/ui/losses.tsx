@@ -7,14 +7,14 @@ import { Notice } from "./states";
 
 const TYPING_MS = 300;
 
-type Subject = "group" | "topic" | "setting";
+type Subject = "group" | "topic" | "setting" | "partitions";
 type Query = Record<string, string | undefined>;
 
 /** Counts when the dialog opens, and shows nothing if nothing is dropped. */
 export function Losses({ of, query }: { of: Subject; query: Query }) {
   const { data, error } = useApi<{ lines: string[] }>(`losses/${of}`, query, 0);
   const lines = error ? [`this may drop jobs that could not be counted: ${error.message}`] : data?.lines;
-  if (!lines) return <p class="muted">Counting the jobs that this drops…</p>;
+  if (!lines) return <p class="muted">Counting the jobs that this affects…</p>;
   return (
     <>
       {lines.map((line) => (

@@ -111,6 +111,7 @@ function Partitions({ topic, rows, may }: Details) {
         required
         hint="This cannot be undone. New records with a key may go to another partition than before."
       />
+      <Losses of="partitions" query={{ topic, partitions: String(rows.length + 1) }} />
     </Action>
   );
   return (
