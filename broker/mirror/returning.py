@@ -34,26 +34,28 @@ GZIP = 1
 
 
 class ReturnRequest(msgspec.Struct, frozen=True):
-    """`marks` are offsets of groups here. Without a `producer_id`, records are only compared.
-
-    Records are sent only while the partition's log has these `closings`, so an attempt that was cancelled sends nothing more.
-    """
+    """Asks the leader of a partition to append its next records to the source."""
 
     mirror: str
     group: bytes
     cursor: Cursor
     keep_diverged: bool
     producer_id: int = -1
+    """Without one, records are only compared."""
     marks: tuple[int, ...] = ()
+    """These are offsets of groups here."""
     closings: int = 0
+    """Records are sent only while the partition's log has so many, so an attempt that was cancelled sends nothing more."""
 
 
 class Returned(msgspec.Struct):
-    """`marks` has the source's offset for each mark that was passed. `diverged` is the first offset of a record that only the source has."""
+    """Reports how far the leader has come with a `ReturnRequest`."""
 
     cursor: Cursor
     marks: dict[int, int] = {}
+    """It has the source's offset for each mark that was passed."""
     diverged: int | None = None
+    """It is the first offset of a record that only the source has."""
     error: str = ""
     warning: str = ""
     stretches: list[Stretch] = []
@@ -71,6 +73,8 @@ def _stretches_of(records: Sequence[Record], source_offset: int) -> list[Stretch
 
 
 class Returning:
+    """Carries out one `ReturnRequest`."""
+
     def __init__(self, source: Source, partition: Partition, request: ReturnRequest) -> None:
         self._source = source
         self._partition = partition

@@ -74,7 +74,7 @@ class CommandResult(Enum):
 
 CommandDone = Callable[[CommandResult], None]
 MakeCommand = Callable[[], bytes | None]
-"""Returns the result of `encode_command`, or None if there is nothing to do any more."""
+"""Such a function makes a command when its turn has come. It returns the result of `encode_command`, or None if there is nothing left to do."""
 
 
 class Partition(Protocol):
@@ -97,7 +97,7 @@ class Partition(Protocol):
 
     @property
     def intact_offset(self) -> int:
-        """Retention has deleted nothing from here on, and it has deleted the offset before. So a reader below it misses records.
+        """This offset follows the last one that retention has deleted. So a reader below it misses records.
 
         It is the log start, unless the partition is thinned.
         """

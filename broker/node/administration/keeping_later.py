@@ -35,11 +35,12 @@ GONE = "what the earlier topic got after this backup does not come back, so take
 
 
 class Keeping(NamedTuple):
-    """`ends`: of the partitions of the `present` topic, and an empty one for each that only the backup has."""
+    """A plan that says which later records of the present topic a restore keeps."""
 
     present: TopicImage
     later: Later
     ends: Sequence[Ends]
+    """They are those of the present partitions, and an empty one for each that only the backup has."""
 
     @property
     def kept(self) -> list[range]:
