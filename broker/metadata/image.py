@@ -163,6 +163,10 @@ class MetadataImage:
         """Return the settings that the brokers have published, by broker id."""
         return {node_id: broker.settings for node_id, broker in self.brokers.items() if broker.settings is not None}
 
+    def kept_topic(self, topic_id: bytes) -> TopicImage | None:
+        """Return a topic that exists, or that is deleted and can be restored."""
+        return self.trash[topic_id].topic if topic_id in self.trash else self.topics_by_id.get(topic_id)
+
     def partition(self, topic: str, partition: int) -> PartitionImage | None:
         found = self.topics.get(topic)
         return found.partitions[partition] if found is not None and 0 <= partition < len(found.partitions) else None

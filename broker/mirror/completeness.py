@@ -18,7 +18,7 @@ from broker.mirror.context import MirrorContext
 from broker.mirror.copy import is_another_topic
 from broker.mirror.following import wanted_topics
 from broker.mirror.positions import GroupOffsets, letter_places, offset_of, source_groups
-from broker.mirror.queues import SourceQueues, Told
+from broker.mirror.queues import SourceQueues, Told, reading_positions
 from broker.mirror.returning import ReturnRequest
 from broker.mirror.running import ROUND_MS
 from broker.mirror.service import Mirrors
@@ -27,7 +27,6 @@ from broker.mirror.status import TEXTS_MAX, partitions_of, texts_of
 from broker.partition.positions import Stored, effect_of
 from broker.partition.shares import PackedProgress, Progress
 from broker.settings.share_groups import LETTERS
-from chronik._base.errors import DamageError
 from chronik._kafka.errors import KafkaError
 
 ARRIVAL_MS, POLL_MS = ROUND_MS + 2_000, 250
@@ -70,7 +69,7 @@ class Completeness:
     async def missing(self) -> list[str]:
         try:
             texts = await self.of_earlier_stages(with_groups=True) + await self._of_copies()
-        except (SourceError, KafkaError, DamageError) as error:
+        except (SourceError, KafkaError) as error:
             texts = [f"the check has failed: {error}"]
         return texts if len(texts) <= TEXTS_MAX else [*texts[:TEXTS_MAX], f"and {len(texts) - TEXTS_MAX} more"]
 
@@ -173,5 +172,5 @@ class Completeness:
 
 
 def _would_repeat(theirs: PackedProgress, ours: PackedProgress | None, end: int) -> bool:
-    """Raises DamageError."""
-    return effect_of(theirs.unpack(), Progress(0) if ours is None else ours.unpack(), Stored(range(end))).repeats > 0
+    with reading_positions():
+        return effect_of(theirs.unpack(), Progress(0) if ours is None else ours.unpack(), Stored(range(end))).repeats > 0

@@ -6,7 +6,8 @@ Chronik 0.7.0 or later tells the whole position. Other sources tell only the fir
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from hashlib import blake2b
 from typing import NamedTuple, TypeVar
 
@@ -122,19 +123,24 @@ class SourceQueues:
         return [_decoded(result.job_answer, JobAnswer) if result.job_answer else None for result in results]
 
 
-def _decoded(data: bytes, kind: type[_Decoded]) -> _Decoded:
+@contextmanager
+def reading_positions() -> Iterator[None]:
+    """Blame the source for a position that cannot be decoded or unpacked."""
     try:
-        return msgspec.msgpack.decode(data, type=kind)
-    except msgspec.MsgspecError as error:
+        yield
+    except (msgspec.MsgspecError, DamageError) as error:
         raise SourceError(f"the source has sent a position that cannot be read: {error}") from error
+
+
+def _decoded(data: bytes, kind: type[_Decoded]) -> _Decoded:
+    with reading_positions():
+        return msgspec.msgpack.decode(data, type=kind)
 
 
 async def fitted(positions: Mapping[Place, PackedProgress], ends: Mapping[Place, int], last: bool) -> dict[Place, CopiedPosition]:
     """Limit positions to the `ends` of the copy. `last`: before a promotion. Raises SourceError."""
-    try:
+    with reading_positions():
         return await asyncio.to_thread(lambda: {place: _fitted(packed, ends[place], last) for place, packed in positions.items()})
-    except DamageError as error:
-        raise SourceError(f"the source has sent a position that cannot be read: {error}") from error
 
 
 def _fitted(packed: PackedProgress, end: int, last: bool) -> CopiedPosition:

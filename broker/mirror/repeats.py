@@ -11,6 +11,7 @@ from broker.mirror.service import Mirrors
 from broker.mirror.source import EARLIEST, LATEST, Place, Source, leaders_of
 from broker.settings.share_groups import LETTERS
 from chronik._kafka.errors import KafkaError
+from chronik._values.count import counted
 
 ONLY_OFFSETS = "only Chronik 0.7.0 or later, with the upgrade finalized on both sides, copies more than the first unfinished offset"
 
@@ -26,7 +27,7 @@ class Repeats:
     def add_jobs(self, group: str, count: int, reason: str) -> None:
         if count > 0:
             self.jobs += count
-            self.warnings.append(f"up to {count} {'job' if count == 1 else 'jobs'} of group {group} will run again: {reason}")
+            self.warnings.append(f"up to {counted(count, 'job')} of group {group} will run again: {reason}")
 
     def add_letters(self, counts: Mapping[Place, int], reason: str) -> None:
         by_topic: Counter[str] = Counter()
@@ -34,7 +35,7 @@ class Repeats:
             by_topic[topic] += count
         for topic, count in sorted((+by_topic).items()):
             self.letters += count
-            self.warnings.append(f"up to {count} closed dead {'letter' if count == 1 else 'letters'} of {topic} will be open again: {reason}")
+            self.warnings.append(f"up to {counted(count, 'closed dead letter')} of {topic} will be open again: {reason}")
 
 
 def finished_after_offset(group: GroupOffsets, ends: Mapping[Place, int]) -> int:

@@ -5,16 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from broker.mirror.connection import CLIENT_ID, SourceError
+from broker.mirror.connection import CLIENT_ID
 from broker.mirror.context import MirrorContext
 from broker.mirror.positions import GroupOffsets, letter_places
-from broker.mirror.queues import SourceQueues
+from broker.mirror.queues import SourceQueues, reading_positions
 from broker.mirror.source import Place, Source
 from broker.mirror.translating import Passage, translated
 from broker.mirror.writing import has_share_groups, set_position
 from broker.partition.shares import PackedProgress
 from broker.settings.share_groups import LETTERS, groups_with_letters_in
-from chronik._base.errors import DamageError
 from wal.entry import GroupId
 
 
@@ -65,8 +64,6 @@ class ReturningQueues:
             progress = translated(ours.unpack(), theirs.unpack() if theirs else None, passage, letters)
             return progress.start_offset, progress.pack()
 
-        try:
+        with reading_positions():
             start_offset, position = await asyncio.to_thread(translate)
-        except DamageError as error:
-            raise SourceError(f"the source has sent a position that cannot be read: {error}") from error
         await set_position(self._source, group, place, start_offset, position, letters)

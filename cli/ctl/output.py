@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from chronik._values.count import counted as counted
 from cli.ctl.exits import Exit
 from cli.terminal import ONE_LINE, shown
 
@@ -43,11 +44,6 @@ def table(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, str], indent:
         )
 
     return [line(list(columns.values())), *map(line, cells)]
-
-
-def counted(number: int, noun: str) -> str:
-    """1 → "1 record", 2 → "2 records"."""
-    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
 def cell(value: Any) -> str:

@@ -122,9 +122,7 @@ class LetterRequests:
         partition = queues.partition
         name = index_name(partition.topic_id)
         has_own_records = partition.log_start_offset < partition.high_watermark and not partition.config.is_copy
-        image = self._context.image()
-        topic = image.trash[partition.topic_id].topic if partition.topic_id in image.trash else image.topics_by_id.get(partition.topic_id)
-        if name not in queues.queues and has_own_records and takes_letters(topic):
+        if name not in queues.queues and has_own_records and takes_letters(self._context.image().kept_topic(partition.topic_id)):
             queues.reset(name, partition.log_start_offset, lambda _: None)
 
     async def _index(self, queues: PartitionQueues, group: str) -> DeadLetterIndex | None:

@@ -102,7 +102,7 @@ class ShareAdministration:
     async def _clear(self, group_id: str, topic_ids: list[bytes]) -> None:
         await self._cluster.sync_metadata()  # a partition that was just added may have state, too
         image = self._image()
-        topics = [image.trash[one].topic if one in image.trash else image.topics_by_id.get(one) for one in topic_ids]
+        topics = [image.kept_topic(one) for one in topic_ids]
         partitions = [partition.group_id for topic in topics if topic is not None for partition in topic.partitions]
         results = await self._positions.delete(group_id, (one for one in partitions if one not in image.lost))
         if failed := sum(bool(result.error) for result in results.values()):

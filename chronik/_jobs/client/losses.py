@@ -19,6 +19,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, ClientError, RefusedError, UnsupportedApiError, ignoring
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
+from chronik._values.count import counted
 
 Stops = Mapping[int, int] | None
 """A change drops the records below these offsets, by partition. None stands for the whole topic."""
@@ -117,7 +118,7 @@ class LossCount:
         if topic not in self._topic_settings:
             self._topic_settings[topic] = {TAKES_LETTERS: str(topic.startswith("dlq."))}
             with ignoring(*DENIED):
-                self._topic_settings[topic] = {row["name"]: row["value"] or "" for row in topics.settings(self._client, "topic", topic)}
+                self._topic_settings[topic] = topics.setting_values(self._client, "topic", topic)
         return self._topic_settings[topic].get(name, "").strip()
 
 
@@ -165,10 +166,6 @@ def _lines_of(loss: JobLoss, verb: str) -> Iterator[str]:
     unfinished = {state: jobs for state, jobs in loss.states.items() if state != "dead"}
     if unfinished:
         states = ", ".join(f"{jobs} {state}" for state, jobs in sorted(unfinished.items()))
-        yield f"this {verb} {_counted(sum(unfinished.values()), 'unfinished job')} {place} ({states})"
+        yield f"this {verb} {counted(sum(unfinished.values()), 'unfinished job')} {place} ({states})"
     if "dead" in loss.states:
-        yield f"this {verb} {_counted(loss.states['dead'], 'open dead letter')} {place}"
-
-
-def _counted(number: int, noun: str) -> str:
-    return f"1 {noun}" if number == 1 else f"{number} {noun}s"
+        yield f"this {verb} {counted(loss.states['dead'], 'open dead letter')} {place}"

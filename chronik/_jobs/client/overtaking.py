@@ -7,6 +7,7 @@ from chronik._jobs.limits import DECLARED, KEY_LATEST, entry_for
 from chronik._jobs.settings import KEY_ORDER
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
+from chronik._values.count import counted
 
 
 def overtaking_lines(client: Client, topic: str, partitions: int) -> list[str]:
@@ -22,13 +23,13 @@ def overtaking_lines(client: Client, topic: str, partitions: int) -> list[str]:
     lines = []
     for queue in found.queues:
         jobs = sum(queue.states.values())
-        overtaken = f"{jobs} unfinished {'job' if jobs == 1 else 'jobs'} of group {queue.group} in {topic}"
+        overtaken = f"{counted(jobs, 'unfinished job')} of group {queue.group} in {topic}"
         lines.append(f"keys move to other partitions, so new records may overtake {overtaken}; to keep the order, let them finish first")
     return lines + [f"new records may overtake jobs that could not be counted: {reason}" for reason in found.uncounted]
 
 
 def _keeps_order(client: Client, group: str, topic: str) -> bool:
-    settings = {row["name"]: row["value"] or "" for row in topics.settings(client, "group", group)}
+    settings = topics.setting_values(client, "group", group)
     latest = entry_for(topic, settings.get(KEY_LATEST, ""), settings.get(KEY_LATEST + DECLARED, ""))
     is_latest = latest is not None and latest.value == "true"
     return is_latest or settings.get(KEY_ORDER, "").lower() == "true"

@@ -17,6 +17,7 @@ from chronik._jobs.client.resending import Resent
 from chronik._jobs.queries import JobAction
 from chronik._jobs.reports import Action, JobOutcome, State
 from chronik._kafka.client.connection.client import Client
+from chronik._values.count import counted
 
 ACTS_ON: dict[Action, tuple[State, ...]] = {
     "run-now": ("retrying", "delayed"),
@@ -77,7 +78,7 @@ class Plan:
             result = send_action(client, self.group, JobAction(self.action), self.targets)
             changed = result.jobs
             running = result.running
-        message = _DONE[self.action].format(_jobs(changed))
+        message = _DONE[self.action].format(counted(changed, "job"))
         left_open = len(resent.missing) + len(resent.unsure)
         unchanged = self.size - changed - left_open - resent.replaced
         remarks = [*resent.remarks(), *self._remarks(unchanged, running, len(resent.missing))]
@@ -87,14 +88,10 @@ class Plan:
         if running:
             yield f"a worker already had {running} of them: a call that has begun is not interrupted, and may still take effect"
         if missing:
-            yield f"{_jobs(missing)} stayed dead: the record is deleted or has moved, or the group no longer reads its topic"
+            yield f"{counted(missing, 'job')} stayed dead: the record is deleted or has moved, or the group no longer reads its topic"
         if unchanged > 0:
             since = {"run-now": "become due", "cancel": "finished or died"}.get(self.action, "been resent or discarded")
-            yield f"{_jobs(unchanged)} had already {since}"
-
-
-def _jobs(count: int) -> str:
-    return "1 job" if count == 1 else f"{count} jobs"
+            yield f"{counted(unchanged, 'job')} had already {since}"
 
 
 def _steps(spans: list[range]) -> list[int]:

@@ -76,7 +76,7 @@ def setting_losses(client: Client, kind: str, name: str, changes: Changes) -> Jo
 def _add_group(client: Client, count: LossCount, group: str, changes: Changes) -> None:
     if not changes.keys() & {RETENTION_HOLD, KEY_LATEST, DEAD_LETTER_TOPIC}:
         return
-    before = _group_settings(client, group)
+    before = topics.setting_values(client, "group", group)
     after = before | {key: value or "" for key, value in changes.items()}
     ends_hold = _holds(before) and not _holds(after)
     begins_to_replace = after.get(KEY_LATEST) != before.get(KEY_LATEST) and "true" in after.get(KEY_LATEST, "")
@@ -110,7 +110,7 @@ def _add_exposed(client: Client, count: LossCount, topic: str, before: _Topic, a
     named = before.values.get(TOPIC_GROUP, "")
     if begins_compaction or expires_sooner:
         for group in count.readers_of(topic):
-            if begins_compaction or not _holds(_group_settings(client, group)):
+            if begins_compaction or not _holds(topics.setting_values(client, "group", group)):
                 count.add_queues(group, topic)
     if named and named != after.values[TOPIC_GROUP] and named not in count.share_groups:
         count.add_queues(named, topic)  # only the setting has made its records jobs
@@ -129,10 +129,6 @@ def _default_of(setting: DescribeConfigsResourceResult) -> str:
         if synonym.source != _SET_ON_TOPIC and synonym.value is not None:
             return str(int(synonym.value) * _UNIT_MS[synonym.name]) if synonym.name in _UNIT_MS else synonym.value
     return {LETTER_HOLD: "auto", "cleanup.policy": "delete"}.get(setting.name, "")
-
-
-def _group_settings(client: Client, group: str) -> dict[str, str]:
-    return {row["name"]: row["value"] or "" for row in topics.settings(client, "group", group)}
 
 
 def _holds(settings: Mapping[str, str]) -> bool:

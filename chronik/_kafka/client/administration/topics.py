@@ -138,6 +138,11 @@ def settings(client: Client, kind: str, name: str) -> list[Row]:
     ]
 
 
+def setting_values(client: Client, kind: str, name: str) -> dict[str, str]:
+    """Return the values of `settings` by name, with "" for those that have none."""
+    return {row["name"]: row["value"] or "" for row in settings(client, kind, name)}
+
+
 def held(client: Client, name: str) -> Row:
     """The bytes that a topic keeps beyond its retention, and for whom. Only Chronik reports any, from 0.6.0 on."""
     resource = describe_configs.DescribeConfigsResource(resource_type=RESOURCES["topic"], resource_name=name, configuration_keys=["retention.ms"])
