@@ -2,24 +2,27 @@
 
 Both clusters have three nodes, the same certificates, logins with PLAIN, and ACLs. One node leads the topic. The clients are idempotent producers
 of franz-go. In each round all their connections are reset at once, as by that node's restart, and each sends one record. The time runs until the last
-is acknowledged. One more client stays connected, and sends a hundred records a second.
+is acknowledged. One more client, in a process of its own, stays connected and sends a hundred records a second.
 
-The nodes keep running, so that Kafka's JVM is warm and no start is measured. The first rounds do not count. The table has the median time of the
-others, and their worst p99. The exit code is 1 if Chronik's time exceeds Kafka's, or its p99 a second. Needs Go, a JDK and Maven.
+The clients first connect a few hundred at a time. The nodes keep running, so that Kafka's JVM is warm and no start is measured. The first rounds
+do not count. The table has the median time of the others, and their worst p99. The exit code is 1 if Chronik's time exceeds Kafka's, or its p99
+a second. Needs Go, a JDK and Maven.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import shutil
 import statistics
 import sys
 import tempfile
 from pathlib import Path
+from typing import NamedTuple
 
 from benchmarks import jars
 from benchmarks.comparison.cluster import KAFKA_SETTINGS
-from benchmarks.comparison.crowd import Crowd, Return
+from benchmarks.comparison.crowd import ANSWER_SECONDS, Crowd, NotBackError
 from benchmarks.context import Context
 from benchmarks.processes import Children
 from benchmarks.systems.chronik import Chronik
@@ -31,6 +34,16 @@ P99_MAX_S = 1.0
 KAFKA_BACKLOG = {"socket.listen.backlog.size": "4096"}
 """Kafka's default of 50 overflows, and then the clients wait for TCP's timers instead of the broker."""
 SYSTEMS = {"chronik": Chronik, "kafka": Kafka}
+
+
+class Return(NamedTuple):
+    seconds: float
+    """Until every client had a new record acknowledged."""
+    bystander_p99_s: float
+    """Latency of a client whose connections were not cut."""
+
+
+NOT_BACK = Return(math.inf, math.inf)
 
 
 def parse(arguments: list[str]) -> argparse.Namespace:
@@ -50,10 +63,22 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 
 
 def measure(context: Context, clients: int, options: argparse.Namespace) -> Return:
-    crowd = Crowd(context, context.create_topic(PARTITIONS, replicas=[1, 2, 3]), PARTITIONS, clients)
-    rounds = [crowd.call_roll(), *(crowd.reconnect() for _ in range(options.warm_rounds + options.rounds))]
+    topic = context.create_topic(PARTITIONS, replicas=[1, 2, 3])
+    crowd = Crowd(context, topic, PARTITIONS, clients)
+    bystander = Crowd(context, topic, PARTITIONS, 1)  # in the crowd's process, it would wait for the handshakes of the other clients
+    crowd.join()
+    bystander.join()
+    rounds = []
+    for _ in range(options.warm_rounds + options.rounds):
+        bystander.watch()
+        try:
+            rounds.append(Return(crowd.reconnect(), bystander.end_watch()))
+        except NotBackError:
+            bystander.end_watch()
+            return NOT_BACK
+        print(f"{context.system.name}, {clients} clients: {_cells(rounds[-1])}", file=sys.stderr)
     crowd.finish()
-    print(f"{context.system.name}, {clients} clients: {', '.join(f'{one.seconds:.2f}' for one in rounds)} s", file=sys.stderr)
+    bystander.finish()
     counted = rounds[-options.rounds :]
     return Return(statistics.median(one.seconds for one in counted), max(one.bystander_p99_s for one in counted))
 
@@ -77,6 +102,12 @@ def measure_all(options: argparse.Namespace, directory: Path) -> dict[tuple[int,
     return found
 
 
+def _cells(measured: Return) -> str:
+    if measured is NOT_BACK:
+        return f"over {ANSWER_SECONDS:.0f} s | unknown"
+    return f"{measured.seconds:.2f} s | {measured.bystander_p99_s * 1000:.0f} ms"
+
+
 def misses(found: dict[tuple[int, str], Return], clients: int) -> list[str]:
     ours, theirs = found.get((clients, "chronik")), found.get((clients, "kafka"))
     missed = []
@@ -93,7 +124,7 @@ def main(arguments: list[str]) -> int:
         found = measure_all(options, Path(name))
     print("| clients | system | all are back after | p99 of a connected client |\n|---:|---|---:|---:|")
     for (clients, system), one in sorted(found.items()):
-        print(f"| {clients:,} | {system} | {one.seconds:.2f} s | {one.bystander_p99_s * 1000:.0f} ms |")
+        print(f"| {clients:,} | {system} | {_cells(one)} |")
     missed = [text for clients in options.clients for text in misses(found, clients)]
     for text in missed:
         print(f"missed: {text}")

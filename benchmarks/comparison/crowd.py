@@ -6,7 +6,8 @@ import json
 import os
 import subprocess
 import threading
-from typing import Any, NamedTuple
+import time
+from typing import Any
 
 from benchmarks.comparison import golang
 from benchmarks.context import Context, WorkloadError
@@ -14,11 +15,8 @@ from benchmarks.context import Context, WorkloadError
 ANSWER_SECONDS = 300.0
 
 
-class Return(NamedTuple):
-    seconds: float
-    """Until every client had a new record acknowledged."""
-    bystander_p99_s: float
-    """Latency of a client that sent a hundred records a second meanwhile, and whose connections were not cut."""
+class NotBackError(WorkloadError):
+    """Not all clients had their records acknowledged within ANSWER_SECONDS."""
 
 
 class Crowd:
@@ -30,16 +28,28 @@ class Crowd:
         command = [golang.program("crowd"), json.dumps(job)]
         self._process = context.children.start(command, output=subprocess.PIPE, source=subprocess.PIPE, errors=None)
 
-    def call_roll(self) -> Return:
-        """Let every client send a record, and wait for all of them."""
-        return Return(**self._ask("call"))
+    def join(self) -> None:
+        """Let the clients send their first records, a few hundred at a time."""
+        self._ask("join")
 
-    def reconnect(self) -> Return:
+    def call_roll(self) -> float:
+        """Let every client send a record, and return the seconds until all are acknowledged."""
+        return float(self._ask("call"))
+
+    def reconnect(self) -> float:
         """The same, after all their connections were reset at once."""
-        return Return(**self._ask("cut"))
+        return float(self._ask("cut"))
+
+    def watch(self) -> None:
+        """Let the first client send a hundred records a second."""
+        self._ask("watch")
+
+    def end_watch(self) -> float:
+        """Return the p99 of their latency, in seconds."""
+        return float(self._ask("p99"))
 
     def finish(self) -> list[int]:
-        """Stop the clients, and return how many records each has sent. All are acknowledged. The bystander is the last."""
+        """Stop the clients, and return how many records each has sent. All are acknowledged."""
         counts: list[int] = self._ask("end")
         self._children.kill(self._process)
         return counts
@@ -49,6 +59,7 @@ class Crowd:
         process = self._process
         assert process.stdin is not None and process.stdout is not None
         limit = threading.Timer(ANSWER_SECONDS, process.kill)
+        deadline = time.monotonic() + ANSWER_SECONDS
         limit.start()
         try:
             os.write(process.stdin.fileno(), f"{command}\n".encode())  # a buffer would fail again when it is closed
@@ -57,6 +68,8 @@ class Crowd:
             answer = b""
         finally:
             limit.cancel()
+        if not answer and time.monotonic() >= deadline:
+            raise NotBackError(f"not all clients had their records acknowledged within {ANSWER_SECONDS:.0f} s")
         if not answer:
-            raise WorkloadError(f"a client has failed, as printed above, or not all had their records acknowledged within {ANSWER_SECONDS:.0f} s")
+            raise WorkloadError("a client has failed, as printed above")
         return json.loads(answer)

@@ -58,7 +58,7 @@ def run(context, clients):
     grant(context.admin())
     topic = context.create_topic(PARTITIONS)
     crowd = Crowd(context, topic, PARTITIONS, clients, EVERY_MS)
-    print(f"{clients} clients are served after {crowd.call_roll().seconds:.1f} s", flush=True)
+    print(f"{clients} clients are served after {crowd.call_roll():.1f} s", flush=True)
     for how, end in (("SIGTERM", system.stop_node), ("kill -9", system.kill_node)):
         for node in system.ports:
             began = time.monotonic()

@@ -1,7 +1,7 @@
-// A crowd of idempotent producers, each a franz-go client with connections of its own, and one bystander that measures its latency.
+// A crowd of idempotent producers, each a franz-go client with connections of its own.
 //
 // The argument is a job as JSON. Each line on the standard input is a command, and gets one line of JSON (benchmarks/comparison/crowd.py).
-// A record is "CLIENT SEQUENCE". The bystander is the last client.
+// A record is "CLIENT SEQUENCE".
 package main
 
 import (
@@ -25,6 +25,7 @@ import (
 const (
 	dialMax        = 10 * time.Second // franz-go's default
 	bystanderEvery = 10 * time.Millisecond
+	joinAtOnce     = 200
 )
 
 type job struct {
@@ -114,9 +115,21 @@ func repeat(every time.Duration, stop <-chan struct{}, step func()) {
 	}
 }
 
-// Returns the seconds until each client has got a new record acknowledged, and the bystander's p99 in that time.
-func callRoll(crowd []*member, bystander *member) map[string]float64 {
-	var back, watching sync.WaitGroup
+// Returns the seconds until each client has got a new record acknowledged.
+func callRoll(crowd []*member) float64 {
+	var back sync.WaitGroup
+	start := time.Now()
+	back.Add(len(crowd))
+	for _, one := range crowd {
+		one.send(back.Done)
+	}
+	back.Wait()
+	return time.Since(start).Seconds()
+}
+
+// Lets one client send a hundred records a second. The result ends that, and returns their p99 in seconds.
+func watch(bystander *member) func() float64 {
+	var watching sync.WaitGroup
 	var mutex sync.Mutex
 	var taken []float64
 	measure := func() {
@@ -127,20 +140,16 @@ func callRoll(crowd []*member, bystander *member) map[string]float64 {
 			taken = append(taken, time.Since(sent).Seconds())
 		})
 	}
-	start, stop := time.Now(), make(chan struct{})
+	stop := make(chan struct{})
 	measure()
 	watching.Go(func() { repeat(bystanderEvery, stop, measure) })
-	back.Add(len(crowd))
-	for _, one := range crowd {
-		one.send(back.Done)
+	return func() float64 {
+		close(stop)
+		watching.Wait()
+		bystander.pending.Wait()
+		slices.Sort(taken)
+		return taken[len(taken)*99/100]
 	}
-	back.Wait()
-	seconds := time.Since(start).Seconds()
-	close(stop)
-	watching.Wait()
-	bystander.pending.Wait()
-	slices.Sort(taken)
-	return map[string]float64{"seconds": seconds, "bystander_p99_s": taken[len(taken)*99/100]}
 }
 
 func main() {
@@ -149,13 +158,10 @@ func main() {
 		log.Fatal(err)
 	}
 	trust := j.Access.TLS()
-	everyone := make([]*member, j.Clients+1)
-	for number := range everyone {
-		everyone[number] = newMember(j, trust, number)
+	crowd := make([]*member, j.Clients)
+	for number := range crowd {
+		crowd[number] = newMember(j, trust, number)
 	}
-	crowd, bystander := everyone[:j.Clients], everyone[j.Clients]
-	bystander.send(func() {})
-	bystander.pending.Wait()
 
 	var sending sync.WaitGroup
 	stop := make(chan struct{})
@@ -164,21 +170,32 @@ func main() {
 			sending.Go(func() { repeat(time.Duration(j.EveryMs)*time.Millisecond, stop, func() { one.send(func() {}) }) })
 		}
 	}
+	var endWatch func() float64
 	output := json.NewEncoder(os.Stdout)
 	for commands := bufio.NewScanner(os.Stdin); commands.Scan(); {
 		switch commands.Text() {
+		case "join":
+			for some := range slices.Chunk(crowd, joinAtOnce) {
+				callRoll(some)
+			}
+			output.Encode(nil)
 		case "call":
-			output.Encode(callRoll(crowd, bystander))
+			output.Encode(callRoll(crowd))
 		case "cut":
 			for _, one := range crowd {
 				one.cut()
 			}
-			output.Encode(callRoll(crowd, bystander))
+			output.Encode(callRoll(crowd))
+		case "watch":
+			endWatch = watch(crowd[0])
+			output.Encode(nil)
+		case "p99":
+			output.Encode(endWatch())
 		case "end":
 			close(stop)
 			sending.Wait()
-			counts := make([]int, len(everyone))
-			for number, one := range everyone {
+			counts := make([]int, len(crowd))
+			for number, one := range crowd {
 				one.pending.Wait()
 				counts[number] = one.sent
 			}
