@@ -20,6 +20,8 @@ def server_name(record: bytes) -> str:
         rest = _field(rest, length_bytes)[1]
     rest = _field(rest, 2)[0]
     for _ in range(_EXTENSIONS_MAX):
+        if not rest:
+            break
         kind = bytes(rest[:2])
         content, rest = _field(rest[2:], 2)
         if kind == _SERVER_NAME:
