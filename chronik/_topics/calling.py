@@ -39,23 +39,25 @@ class Caller:
         self.needs_record = handler.takes_record or bool(hooks)
         self._handler = handler
         self._function: Callable[..., Any] = handler.function
-        self._is_async = inspect.iscoroutinefunction(handler.function)
+        is_async = inspect.iscoroutinefunction(handler.function)
+        self._call_function = self._call_coroutine if is_async else self._call_plain
         wraps_coroutine = inspect.iscoroutinefunction(inspect.unwrap(handler.function))
-        self._loop_hooks = [hook for hook in hooks if hook.is_async or self._is_async or wraps_coroutine]
+        self._loop_hooks = [hook for hook in hooks if hook.is_async or is_async or wraps_coroutine]
         self._thread_hooks = [hook for hook in hooks if hook not in self._loop_hooks]
-        self.has_coroutines = self._is_async or bool(self._loop_hooks)
+        self._call_with_hooks = self._call_inside_hooks if self._loop_hooks else self._call_function
+        self.has_coroutines = is_async or bool(self._loop_hooks)
         """Whether it is known that each call runs code of the application on the event loop."""
         self._loop = asyncio.get_running_loop()
         self._reconnecting: asyncio.Task[None] | None = None
 
     def call(self, call: Call, value: object, record: Record[Any] | None) -> Awaitable[None]:
-        return self._call_inside_hooks(call, value, None) if record is None else self._call_as_attempt(call, value, record)
+        return self._call_with_hooks(call, value, None) if record is None else self._call_as_attempt(call, value, record)
 
     async def _call_as_attempt(self, call: Call, value: object, record: Record[Any]) -> None:
         """End the transactions of `is_new` after the last hook, which may commit them."""
         attempt = call.attempt = Attempt(delivery_of(record))
         try:
-            await self._call_inside_hooks(call, value, record)
+            await self._call_with_hooks(call, value, record)
         except GeneratorExit:  # the event loop is gone
             raise
         except BaseException:
@@ -71,7 +73,6 @@ class Caller:
 
         Raises CancelledError if the end of the worker has cancelled the function, even if a hook swallows that.
         """
-        arguments = (value, record) if self._handler.takes_record else (value,)
         entered: list[tuple[Hook, Any]] = []
         was_interrupted = False
         try:
@@ -81,10 +82,9 @@ class Caller:
                     raise RuntimeError(f"hook {name_of(hook.enter)} has returned before its yield")
                 entered.append((hook, steps))
             try:
-                await (self._function(*arguments) if self._is_async else self._call_plain(call, arguments, record))
-            except BaseException as error:
-                self._notice_failure(call, error)
-                was_interrupted = isinstance(error, asyncio.CancelledError) and self._is_ending()
+                await self._call_function(call, value, record)
+            except asyncio.CancelledError:
+                was_interrupted = self._is_ending()
                 raise
             while entered:
                 hook, steps = entered.pop()
@@ -95,6 +95,31 @@ class Caller:
                 raise
         if was_interrupted:
             raise asyncio.CancelledError
+
+    async def _call_coroutine(self, call: Call, value: object, record: Record[Any] | None) -> None:
+        try:
+            await (self._function(value, record) if self._handler.takes_record else self._function(value))
+        except BaseException as error:
+            self._notice_failure(call, error)
+            raise
+
+    async def _call_plain(self, call: Call, value: object, record: Record[Any] | None) -> None:
+        """A plain function that returns a coroutine is a decorator's wrapper, and its work is not done before that has run."""
+        try:
+            work = call.thread = self.threads.submit(self._run_thread, call, value, record)
+            while not work.is_done:
+                try:
+                    await work
+                except asyncio.CancelledError:  # neither a timeout nor the deadline of a hook can end a thread
+                    if self._is_ending() or _is_awaitable(work.result):
+                        raise
+            result = work.outcome()
+            if _is_awaitable(result):
+                await asyncio.sleep(0)  # for a real task in place of a `LightTask`
+                await result
+        except BaseException as error:
+            self._notice_failure(call, error)
+            raise
 
     def _notice_failure(self, call: Call, error: BaseException) -> None:
         """Raises TimeoutError in place of the cancellation of an overdue call."""
@@ -109,55 +134,45 @@ class Caller:
         result: Result = work.outcome()
         return result
 
-    async def _call_plain(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> None:
-        """A plain function that returns a coroutine is a decorator's wrapper, and its work is not done before that has run."""
-        work = call.thread = self.threads.submit(self._run_thread, call, arguments, record)
-        while not work.is_done:
-            try:
-                await work
-            except asyncio.CancelledError:  # neither a timeout nor the deadline of a hook can end a thread
-                if self._is_ending() or _is_awaitable(work.result):
-                    raise
-        result = work.outcome()
-        if _is_awaitable(result):
-            await asyncio.sleep(0)  # for a real task in place of a `LightTask`
-            await result
+    # On a thread
 
-    def _run_thread(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> object:
+    def _run_thread(self, call: Call, value: object, record: Record[Any] | None) -> object:
         call.thread_id = threading.get_ident()
         django_state.begin_call()
         try:
-            return self._run_as_attempt(call, arguments, record)
+            if call.attempt is None or self._loop_hooks:
+                return self._run_inside_hooks(call, value, record, 0)
+            return self._run_as_attempt(call, call.attempt, value, record)
         except StopIteration as error:  # a coroutine cannot raise it
             raise RuntimeError("the handler raised StopIteration") from error
         finally:
             django_state.end_call()
 
-    def _run_as_attempt(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None) -> object:
-        """If no hook follows, the attempt ends here, before the thread and its connections serve the next job."""
-        attempt = None if self._loop_hooks else call.attempt
+    def _run_as_attempt(self, call: Call, attempt: Attempt, value: object, record: Record[Any] | None) -> object:
+        """No hook follows on the event loop, so the attempt ends here, before the thread and its connections serve the next job."""
         try:
-            result = self._run_inside_hooks(call, arguments, record, 0)
+            result = self._run_inside_hooks(call, value, record, 0)
         except BaseException:
-            if attempt is not None:
-                attempt.end(has_failed=True)
+            attempt.end(has_failed=True)
             raise
-        if attempt is not None and not _is_awaitable(result):
+        if not _is_awaitable(result):
             attempt.end(has_failed=False)
         return result
 
-    def _run_inside_hooks(self, call: Call, arguments: tuple[object, ...], record: Record[Any] | None, depth: int) -> object:
+    def _run_inside_hooks(self, call: Call, value: object, record: Record[Any] | None, depth: int) -> object:
         if depth < len(self._thread_hooks):
             with self._thread_hooks[depth].enter(record):
-                result = self._run_inside_hooks(call, arguments, record, depth + 1)
+                result = self._run_inside_hooks(call, value, record, depth + 1)
                 if _is_awaitable(result):
                     asyncio.run_coroutine_threadsafe(_awaited(result), self._loop).result()
             return None
         try:
-            return self._function(*arguments)
+            return self._function(value, record) if self._handler.takes_record else self._function(value)
         except BaseException:
             call.context = copy_context()
             raise
+
+    # Django
 
     def maybe_reconnect_django(self) -> None:
         """After a failure. Django runs the queries of all coroutines on one thread. That may hang, so no call waits for this."""

@@ -362,9 +362,18 @@ class Worker:
     # One job
 
     async def _work(self, consumer: ShareConsumer, call: Call) -> None:
+        """Give the job its verdict. Keep the chain of coroutines below it short: all wait with a thread, and the garbage collector scans them."""
+        job = call.job
         with own_sentry_scope():
             try:
-                await self._attempt(consumer, call)
+                if not await self.wants(job):
+                    consumer.settle(job, Verdict.ACCEPT)
+                elif job.delivery > self.handler.last_attempt and not _is_free_delivery(job):
+                    raise Reject(CRASHES.last_words(place_of(self.handler, job)))
+                elif job.needs_begin:
+                    await self._call_repeated(consumer, call)
+                else:
+                    await self._call(consumer, call)
             except BaseException as error:
                 if self._is_interruption(call, error):
                     if self._is_ending():
@@ -400,24 +409,16 @@ class Worker:
             self._is_called = True
             self._loop.call_soon(self._take_jobs)
 
-    async def _attempt(self, consumer: ShareConsumer, call: Call) -> None:
-        handler = self.handler
+    async def _call_repeated(self, consumer: ShareConsumer, call: Call) -> None:
+        """Call the function for a job whose earlier delivery may have crashed its process."""
         job = call.job
-        if not await self.wants(job):
-            consumer.settle(job, Verdict.ACCEPT)
-            return
-        if job.delivery > handler.last_attempt and not _is_free_delivery(job):
-            raise Reject(CRASHES.last_words(place_of(handler, job)))
-        if not job.needs_begin:
-            await self._call(consumer, call)
-            return
         if consumer.is_suspect(job) and not SUSPECTS_TURN.take(call, monotonic()):
             self.outcomes[Outcome.POSTPONED] += 1
             consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * SUSPECT_PAUSE_S), counts=False)
             return
         try:
             async with alone(self._process_places) if job.repeats_attempt else nullcontext():
-                CRASHES.on_begin(place_of(handler, job))
+                CRASHES.on_begin(place_of(self.handler, job))
                 await self.begin(consumer, job)
                 await self._call(consumer, call)
         finally:
