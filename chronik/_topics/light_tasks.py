@@ -17,27 +17,27 @@ class LightTask:
     or when it awaits `asyncio.sleep(0)`. `tasks[key]` is the light task until then, and the real one afterwards. So ask only that entry.
     """
 
-    __slots__ = ("_context", "_coroutine", "_has_moved", "_is_done", "_key", "_tasks")
+    __slots__ = ("_context", "_coroutine", "_is_waiting", "_key", "_tasks")
 
     def __init__(self, coroutine: Coroutine[Any, Any, None], context: Context, tasks: dict[Any, Any], key: object) -> None:
         self._coroutine = coroutine
         self._context = context
         self._tasks = tasks
         self._key = key
-        self._is_done = False
-        self._has_moved = False
+        self._is_waiting = True
+        """The coroutine waits for its next step. It does not while it runs, nor after it has ended or moved."""
         tasks[key] = self
 
     def step(self, _awaited: object = None) -> None:
         """Run the coroutine until it waits. Call this once to start it, outside any task. Raises what the coroutine raises."""
-        if self._has_moved:
+        if not self._is_waiting:
             return
-        self._is_done = True
+        self._is_waiting = False
         try:
             awaited = self._context.run(self._coroutine.send, None)
         except StopIteration:
             return
-        self._is_done = False
+        self._is_waiting = True
         if isinstance(awaited, Work):
             awaited.wake = self.step
         elif awaited is None:
@@ -46,18 +46,18 @@ class LightTask:
             awaited.add_done_callback(self.step)
 
     def cancel(self) -> None:
-        if not self._is_done and not self._has_moved:
+        if self._is_waiting:
             self._move().cancel()
 
     def cancelling(self) -> int:
         return 0
 
     def done(self) -> bool:
-        return self._is_done
+        return not self._is_waiting
 
     def _move(self) -> asyncio.Task[None]:
         """The task is not made by the loop's factory, whose tasks may start before they can be cancelled."""
-        self._has_moved = True
+        self._is_waiting = False
         task = asyncio.Task(self._coroutine, context=self._context)
         self._tasks[self._key] = task
         return task
