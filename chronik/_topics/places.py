@@ -65,11 +65,11 @@ class Places:
 
     @property
     def free(self) -> int:
-        return self.limit - sum(taker.busy for taker in self.takers)
+        return self.limit - self.taken
 
     @property
     def taken(self) -> int:
-        return self.limit - self.free
+        return sum(taker.busy for taker in self.takers)
 
     @property
     def are_all_stuck(self) -> bool:
