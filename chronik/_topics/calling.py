@@ -106,7 +106,7 @@ class Caller:
     async def _call_plain(self, call: Call, value: object, record: Record[Any] | None) -> None:
         """A plain function that returns a coroutine is a decorator's wrapper, and its work is not done before that has run."""
         try:
-            work = call.thread = self.threads.submit(self._run_thread, call, value, record)
+            work = call.thread = self.threads.submit(Caller._run_thread, self, call, value, record)  # no bound method waits
             while not work.is_done:
                 try:
                     await work

@@ -6,7 +6,7 @@ import logging
 import os
 import sys
 import traceback
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -16,8 +16,22 @@ from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
 
 log = logging.getLogger("chronik")
-_NOTHING = nullcontext()
 _OWN_FOLDER = os.path.dirname(__file__) + os.sep
+
+
+class _NoScope:
+    """This context manager does nothing. Unlike `nullcontext`, it leaves no bound method for the garbage collector to scan while a call waits."""
+
+    @staticmethod
+    def __enter__() -> None:
+        pass
+
+    @staticmethod
+    def __exit__(*_failure: object) -> None:
+        pass
+
+
+NO_SCOPE = _NoScope()
 
 
 class Outcome(StrEnum):
@@ -98,7 +112,7 @@ def enable_log() -> None:
 def own_sentry_scope() -> AbstractContextManager[object]:
     """Sentry keeps tags and breadcrumbs in an object that copies of a context share."""
     isolation_scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
-    return _NOTHING if isolation_scope is None else isolation_scope()
+    return NO_SCOPE if isolation_scope is None else isolation_scope()
 
 
 def described(error: BaseException) -> str:

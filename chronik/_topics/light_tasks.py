@@ -39,11 +39,14 @@ class LightTask:
             return
         self._is_waiting = True
         if isinstance(awaited, Work):
-            awaited.wake = self.step
+            awaited.wake = self
         elif awaited is None:
             self._move()
         else:
-            awaited.add_done_callback(self.step)
+            awaited.add_done_callback(self)
+
+    __call__ = step
+    """It is its own callback, so that no bound method waits with it."""
 
     def cancel(self) -> None:
         if self._is_waiting:

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from chronik._formats.text_types import TYPES_HEADER
 from chronik._jobs.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record
 from chronik._topics.errors import Retry
-from chronik._topics.failures import unwrapped
+from chronik._topics.failures import NO_SCOPE, unwrapped
 from chronik._topics.record import headers_of
-
-_NOTHING = nullcontext()
 
 
 def current_headers() -> dict[str, str]:
@@ -31,7 +29,7 @@ def sending(topic: str) -> AbstractContextManager[object]:
     """Inside it, the present span is that of a send."""
     trace = sys.modules.get("opentelemetry.trace")
     if trace is None or isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider):
-        return _NOTHING
+        return NO_SCOPE
     return _span("send", topic, {})
 
 
@@ -39,7 +37,7 @@ def processing(topic: str, group: str, partition: int, record: Record) -> Abstra
     """Inside it, the present span is a child of the sender's."""
     trace = sys.modules.get("opentelemetry.trace")
     if trace is None or (not _may_have_context(record) and isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)):
-        return _NOTHING
+        return NO_SCOPE
     from opentelemetry import context, propagate
 
     attributes: dict[str, str | int] = {
