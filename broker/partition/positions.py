@@ -86,6 +86,20 @@ def unread_from(progress: Progress, offset: int) -> Progress:
     return Progress(offset, progress.runs.below(offset), progress.totals, closings)
 
 
+def without_jobs(progress: Progress, holes: Iterable[range]) -> Progress:
+    """Return the position in which the jobs of its runs at these offsets are cancelled."""
+    runs = progress.runs.below(NEVER)
+    for hole in holes:
+        for run in runs.between(hole.start, hole.stop):
+            runs.pop(run.first)
+            if run.first < hole.start:
+                runs.put(run.part(run.first, hole.start))
+            if hole.stop < run.stop:
+                runs.put(run.part(hole.stop, run.stop))
+    cancelled = progress.totals.cancelled + progress.runs.records - runs.records
+    return Progress(progress.end_offset, runs, msgspec.structs.replace(progress.totals, cancelled=cancelled), progress.history)
+
+
 def reset_to(progress: Progress, offset: int, keeps_unfinished: bool, stored: Stored) -> Progress:
     """Return the position after a reset. The unfinished jobs before `offset` stay, or else count as cancelled.
 

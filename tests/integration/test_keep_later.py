@@ -328,6 +328,37 @@ def test_a_job_that_runs_through_the_replacement_ends_before_its_key_goes_on_at_
             second.settle(job, Verdict.ACCEPT)
 
 
+def test_delayed_jobs_of_a_span_that_is_left_out_end_as_cancelled(cluster):
+    def jobs():
+        return json.loads(ctl(cluster, "group describe reminding --format json"))["partitions"][0]["jobs"] or {}
+
+    create(cluster, "reminders", {})
+    ctl(cluster, "config set group reminding share.auto.offset.reset=earliest")
+    producer = producer_of(cluster, **{"compression.type": "zstd", "linger.ms": 1000})
+    delay = [("chronik.deliver.at", b"2100-01-01T00:00:00Z")]
+    write(producer, "reminders", [b"saved"], headers=delay)
+    at_ms = save(cluster)
+    from_ms = a_new_millisecond()
+    till = in_transaction(cluster, "reminding")
+    write(till, "reminders", [b"bad, by its commit"], timestamp=from_ms - 1, headers=delay)
+    till.commit_transaction(60)
+    wait_until("the marker", lambda: len(values(cluster, "reminders")) == 2)
+    until_ms = a_new_millisecond()
+    for value, time_ms in [(b"bad", from_ms), (b"good", until_ms), (b"bad", from_ms), (b"good", until_ms)]:
+        producer.produce("reminders", value, partition=0, timestamp=time_ms, headers=delay)
+    assert producer.flush(60) == 0
+    write(producer, "reminders", [b"finished"], timestamp=until_ms)
+    write(producer, "reminders", [b"bad", b"bad"], timestamp=from_ms, headers=delay)
+    work_off(cluster, "reminders", 1, group="reminding")
+    wait_until("the delayed jobs", lambda: jobs().get("delayed") == 8)
+
+    restore(cluster, f"reminders --at {at_ms} {KEEP} --skip-from {from_ms} --skip-until {until_ms} --yes")
+
+    assert values(cluster, "reminders") == [b"saved", b"good", b"good", b"finished"]
+    wait_until("the cancelled jobs", lambda: jobs().get("cancelled"))
+    assert (jobs()["delayed"], jobs()["cancelled"]) == (3, 5)
+
+
 def test_a_group_gets_what_a_wrong_cleanup_policy_has_removed_although_that_is_corrected(cluster):
     create(cluster, "events", {"segment.ms": "100", "min.cleanable.dirty.ratio": "0.01"})
     producer = producer_of(cluster)

@@ -282,9 +282,9 @@ def committed(cluster, group, topic, count=1):
         return [one.offset for one in consumer.committed([TopicPartition(topic, number) for number in range(count)], 60)]
 
 
-def work_off(cluster, topic, count, released=()):
-    """Take `count` jobs of the queue `workers`, and finish all but the `released` ones. Returns their values."""
-    settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "workers", "share.acknowledgement.mode": "explicit", "log_level": 0}
+def work_off(cluster, topic, count, released=(), group="workers"):
+    """Take `count` jobs of the queue, and finish all but the `released` ones. Returns their values."""
+    settings = {"bootstrap.servers": cluster.bootstrap, "group.id": group, "share.acknowledgement.mode": "explicit", "log_level": 0}
     values = set()
 
     def take():

@@ -8,7 +8,7 @@ import pytest
 
 from broker.partition import runs as runs_module
 from broker.partition.kept import Kept
-from broker.partition.positions import Stored, effect_of, reset_to, unread_from
+from broker.partition.positions import Stored, effect_of, reset_to, unread_from, without_jobs
 from broker.partition.runs import Run, RunTable
 from broker.partition.shares import LetterEvent, LetterEventKind, PackedProgress, Progress, Totals
 from broker.shares.operators import positions
@@ -73,6 +73,19 @@ def test_a_reset_keeps_or_cancels_exactly_the_jobs_before_it(random):
         assert (jobs_of(skipped), skipped.totals) == (later, Totals(cancelled=2 + len(earlier)))
         assert reset_to(skipped, offset, False, Stored(range(END))).totals == skipped.totals
         assert jobs_of(before) == jobs
+
+
+def test_holes_cancel_exactly_the_jobs_that_were_read_in_them(random):
+    for _ in range(examples(500)):
+        before = random_position(random)
+        bounds = sorted(random.sample(range(END), 6))
+        holes = [range(first, stop) for first, stop in zip(bounds[::2], bounds[1::2], strict=True)]
+        jobs = jobs_of(before)
+        gone = {offset for hole in holes for offset in hole if offset in jobs and offset < before.end_offset}
+        after = without_jobs(before, holes)
+        assert jobs_of(after) == {offset: job for offset, job in jobs.items() if offset not in gone}
+        assert after.totals == Totals(done=7, cancelled=2 + len(gone))
+        assert (jobs_of(before), before.totals.cancelled) == (jobs, 2)
 
 
 def test_a_position_travels_whole(random):

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from broker.backup.archive import Damaged
 from broker.backup.restore.topic.filling import Filler
 from broker.backup.restore.topic.later.api import Chunk, Ends, Replaced
+from broker.backup.restore.topic.later.left_out import skipped_transactions
 from broker.backup.restore.topic.later.planning import continues
 from broker.backup.restore.topic.later.selecting import Markers, Selection, offsets_of, select, transactional
 from broker.backup.restore.topic.reading import Stretch
@@ -136,27 +137,12 @@ class LaterCopy:
             if not chunk.batches:
                 await self._filler.append(Stretch(memoryview(b""), position + shift))
                 return chunk.ends
-            selection = Selection(position, self._span, await self._skipped(chunk.batches, markers), shift, place)
+            skipped = await skipped_transactions(chunk.batches, markers, self._read) if self._span else ()
+            selection = Selection(position, self._span, skipped, shift, place)
             kept = await self._source.requests.on_thread(partial(select, chunk.batches, selection))
             earlier_end = self._writer.end_offset
             await self._filler.append(Stretch(memoryview(kept), offsets_of(chunk.batches).stop + shift))
             await self._filler.wait_applied(earlier_end)
-
-    async def _skipped(self, batches: bytes, markers: Markers) -> set[int]:
-        """The base offsets of the batches and markers of skipped transactions. It reads ahead to find their ends."""
-        skipped: set[int] = set()
-        if not self._span:
-            return skipped
-        markers.note(batches)
-        has_more = True
-        for batch in transactional(batches):
-            while has_more and not markers.has_end(batch.producer_id):
-                ahead = await self._read(markers.end_offset)
-                markers.note(ahead.batches)
-                has_more = bool(ahead.batches)
-            if markers.is_skipped(batch):
-                skipped.add(batch.base_offset)
-        return skipped
 
     async def _read(self, offset: int) -> Chunk:
         await asyncio.sleep(0)  # the replaced partition may answer at once, from this node's memory

@@ -90,6 +90,26 @@ def select(batches: bytes, selection: Selection) -> bytearray:
     return kept
 
 
+def holes_after(batches: bytes, selection: Selection) -> list[range]:
+    """Return the offsets from the selection's start to the end of `batches` that have no record after it. Its shift must be 0."""
+    kept = memoryview(select(batches, selection))
+    holes = []
+    reached = selection.start_offset
+    for batch in batches_of(kept, 0):
+        for stored in _stored_offsets(kept, batch):
+            holes.append(range(reached, stored.start))
+            reached = max(reached, stored.stop)
+    holes.append(range(reached, offsets_of(batches).stop))
+    return [hole for hole in holes if hole]
+
+
+def _stored_offsets(view: memoryview, batch: Batch) -> list[range]:
+    is_whole = batch.record_count == batch.last_delta + 1
+    if is_whole:
+        return [range(batch.base_offset, batch.last_offset + 1)]
+    return [range(record.offset, record.offset + 1) for record in OpenBatch(view[batch.start : batch.end])]
+
+
 def _rest_of(view: memoryview, batch: Batch, selection: Selection) -> memoryview | bytearray | None:
     whole = view[batch.start : batch.end]
     if not batch.record_count:

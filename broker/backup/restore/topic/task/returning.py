@@ -14,6 +14,7 @@ from typing import Protocol
 from broker.backup.archive import Damaged
 from broker.backup.restore.topic.choosing import backup_of
 from broker.backup.restore.topic.later.api import Replaced
+from broker.backup.restore.topic.later.left_out import cancel_left_out
 from broker.backup.restore.topic.later.positions import carried_over, joints_of
 from broker.backup.restore.topic.saved_positions import SavedGroup, SavedGroups, groups_of_topic, letters_of, read_queues
 from broker.metadata.image import TopicImage
@@ -81,6 +82,8 @@ class ReturningPositions:
         ends = await self._replaced.ends(topic.topic_id)
         joints = joints_of(later, [one.shift for one in ends])
         present = await self._replaced.positions(topic, later.topic_id, final=True)
+        if later.skip_until_ms:
+            await cancel_left_out(present.groups, topic.name, later, self._replaced, self._requests)
         return [group for group in carried_over(saved, present.groups, joints) if group.name not in present.done]
 
 
