@@ -13,6 +13,7 @@ from broker.backup.restore.topic.saved_positions import SavedGroup
 from broker.partition.positions import Effect, Stored, effect_of, unfinished_count
 from broker.partition.shares import Progress
 from broker.settings.share_groups import LETTERS
+from chronik._values.count import counted
 
 Effects = dict[tuple[str, str, int], Effect]
 """The key is a group or `LETTERS`, a topic and a partition."""
@@ -84,7 +85,7 @@ def with_running_jobs(report: Mapping[str, Any], topic: str, running: Mapping[st
     """Add the jobs that are `running` in the replaced topic, by group, to the result of `report_of`."""
     counts = sorted((group, count) for group, count in running.items() if count)
     advice = "to avoid that, first pause the group, and let its calls end"
-    warnings = [f"this repeats up to {_counted(count, 'running job')} of group {group} in {topic}; {advice}" for group, count in counts]
+    warnings = [f"this repeats up to {counted(count, 'running job')} of group {group} in {topic}; {advice}" for group, count in counts]
     return {**report, "repeated_jobs": report["repeated_jobs"] + sum(running.values()), "warnings": [*report["warnings"], *warnings]}
 
 
@@ -96,15 +97,11 @@ def _sentences(effects: Effects) -> Iterator[str]:
         drops[group, topic] += effect.drops
     for (group, topic), count in sorted((+repeats).items()):
         if group == LETTERS:
-            yield f"this opens up to {_counted(count, 'closed dead letter')} in {topic} again"
+            yield f"this opens up to {counted(count, 'closed dead letter')} in {topic} again"
         else:
-            yield f"this repeats up to {_counted(count, 'job')} of group {group} in {topic}"
+            yield f"this repeats up to {counted(count, 'job')} of group {group} in {topic}"
     for (group, topic), count in sorted((+drops).items()):
         if group == LETTERS:
-            yield f"this drops up to {_counted(count, 'open dead letter')} in {topic}"
+            yield f"this drops up to {counted(count, 'open dead letter')} in {topic}"
         else:
-            yield f"this drops up to {_counted(count, 'unfinished job')} of group {group} in {topic}"
-
-
-def _counted(number: int, noun: str) -> str:
-    return f"1 {noun}" if number == 1 else f"{number} {noun}s"
+            yield f"this drops up to {counted(count, 'unfinished job')} of group {group} in {topic}"
