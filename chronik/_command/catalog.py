@@ -18,6 +18,7 @@ SECTIONS = {
         "sql": "Query topics as tables.",
         "export": "Copy the new records of a topic to a Delta table.",
         "jobs": "Find and repair the jobs of a queue.",
+        "schedules": "List schedules, and run or remove one.",
         "group": "Manage consumer groups and offsets.",
         "lag": "Show how far consumer groups are behind.",
         "schema": "Manage the schemas of the schema registry.",

@@ -35,6 +35,7 @@ from cli.ctl import (
     quota,
     recovery,
     remote,
+    schedules,
     schema,
     sql,
     task,
@@ -139,6 +140,7 @@ export.add_to(app)
 bench.add_to(app)
 cluster.add_to(app)
 jobs.add_to(app, group.app)
+schedules.add_to(app)
 lag.add_to(app)
 latency.add_to(app)
 top.add_to(app)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import sys
 from datetime import datetime, timedelta
@@ -15,6 +16,8 @@ from chronik._topics.handlers import Decorator, Function, Handler, name_of
 from chronik._topics.schedules.rules import Rule, rule_of
 from chronik._topics.schedules.store import PREFIX
 from chronik._topics.topic import Topic
+
+log = logging.getLogger("chronik")
 
 NAME_LENGTH_MAX = 200
 _NAME = re.compile(rf"[A-Za-z0-9._-]{{1,{NAME_LENGTH_MAX}}}")
@@ -40,7 +43,7 @@ def every(
     has missed, only the newest runs.
 
     Args:
-        when: a cron expression with five fields, or a timedelta of whole seconds.
+        when: a cron expression with five fields, a macro such as `"@daily"`, or a timedelta of whole seconds.
         zone: that of a cron expression, as in `"Europe/Berlin"`. By default UTC.
         name: identifies the schedule in the cluster. By default `MODULE.FUNCTION`.
         attempts: how many calls of one run may fail. This, `backoff`, `max_backoff` and `timeout` are those of `Topic.handler`.
@@ -56,6 +59,8 @@ def every(
             function
         )
         rules[handlers.declared[-1]] = rule
+        for doubt in rule.doubts:
+            log.warning("check the rule %s of schedule %s: %s", rule.text, queue.removeprefix(PREFIX), doubt)
         return function
 
     return cast("Decorator[datetime]", declare)

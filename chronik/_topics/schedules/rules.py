@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from chronik import _extras
 from chronik._clock import wall_time
+from chronik._topics.schedules import spellings
 from chronik._topics.times import seconds_of
 
 YEARS_MAX = 50
@@ -25,6 +26,8 @@ class Rule(ABC):
 
     text: str
     zone: tzinfo = UTC
+    doubts: tuple[str, ...] = ()
+    """Each says what the rule does that its author may not expect."""
 
     @abstractmethod
     def after(self, time_s: int) -> int:
@@ -63,17 +66,18 @@ class Cron(Rule):
         _extras.require("schedules", "A cron expression", only="cronsim")
         from cronsim import CronSimError
 
-        fields = expression.split()
+        fields = spellings.fields_of(expression)
         if len(fields) != 5:  # with a field for seconds, cronsim would skip and repeat ticks when the clocks change
             raise ValueError(f"{expression!r} is no cron expression with five fields; {_EXAMPLE}")
-        self._expression = " ".join(fields).upper()
+        self._expression = spellings.for_cronsim(fields)
         self._has_fixed_times = not any(field.startswith("*") for field in fields[:2])
         self.zone = _zone_of(zone)
-        self.text = f"{self._expression} in {self.zone}"
+        self.text = f"{' '.join(fields)} in {self.zone}"
         try:
             self.after(int(wall_time()))
         except CronSimError as error:
             raise ValueError(f"{expression!r} is no cron expression: {str(error).lower()}; {_EXAMPLE}") from None
+        self.doubts = tuple(spellings.doubts_about(fields))
 
     def after(self, time_s: int) -> int:
         if self._has_fixed_times:

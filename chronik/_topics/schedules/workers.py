@@ -46,7 +46,7 @@ class ScheduleWorker(Worker):
     async def is_run(self, job: Job) -> bool:
         state = state_of(job.record)
         if state is None:
-            raise Reject("no schedule has written this record; to start a run, use the console")
+            raise Reject("no schedule has written this record; start a run with `chronik schedules run`")
         return state.is_run and state.offset == job.record.offset
 
 

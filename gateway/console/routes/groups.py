@@ -11,6 +11,7 @@ from broker.coordinator.groups.lag import LagStatus
 from chronik._jobs.client.listing import JobListing
 from chronik._jobs.client.pausing import paused_topics
 from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC
+from chronik._jobs.client.record_states import state_in
 from chronik._jobs.client.resets import plan_reset, replays
 from chronik._jobs.client.unfinished import Place, Selection
 from chronik._jobs.obstacles import Obstacle
@@ -18,7 +19,6 @@ from chronik._jobs.settings import ALL_TOPICS
 from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.security.acls import Resource
-from gateway.console.record_states import state_in
 from gateway.console.routes.schedules import is_stopped_schedule
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
 from gateway.node import ITSELF

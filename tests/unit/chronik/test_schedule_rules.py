@@ -108,7 +108,76 @@ def test_periods_count_from_1970_and_utc_is_the_default():
     assert rule_of(" 0  3 * * mon", ZoneInfo("Europe/Berlin")).text == rule_of("0 3 * * MON", "Europe/Berlin").text
 
 
+@pytest.mark.parametrize(
+    ("spelling", "plain"),
+    [
+        ("@hourly", "0 * * * *"),
+        (" @Daily ", "0 0 * * *"),
+        ("@weekly", "0 0 * * SUN"),
+        ("@monthly", "0 0 1 * *"),
+        ("@yearly", "0 0 1 JAN *"),
+        ("0 9 * * SAT-SUN", "0 9 * * 6,0"),
+        ("0 9 * * friday-monday", "0 9 * * 5,6,0,1"),
+        ("0 9 * * 7-2", "0 9 * * 0,1,2"),
+        ("0 9 * * 0-7", "0 9 * * *"),
+        ("0 9 * * MON-SUN", "0 9 * * *"),
+        ("0 9 * * Monday#1", "0 9 * * 1#1"),
+        ("0 22-6/3,12 * * *", "0 22,1,4,12 * * *"),
+        ("0 0 1 November-February *", "0 0 1 11,12,1,2 *"),
+    ],
+)
+def test_the_spellings_of_crontabs_tick_like_their_plain_forms(spelling, plain):
+    span = seconds("2026-12-24T00:00Z"), seconds("2027-03-02T00:00Z")
+    assert ticks(rule_of(spelling, "Europe/Berlin"), *span) == ticks(rule_of(plain, "Europe/Berlin"), *span) != []
+
+
+def test_any_range_of_hours_counts_around_the_clock():
+    chance = random.Random(1)
+    midnight_s = seconds("2027-05-01T00:00Z")
+    for _ in range(examples(200)):
+        first, length, step = chance.randrange(24), chance.randrange(24), chance.randrange(1, 8)
+        rule = rule_of(f"0 {first}-{(first + length) % 24}/{step} * * *", None)
+        hours = [(one - midnight_s) // HOUR_S for one in ticks(rule, midnight_s - 1, midnight_s + 24 * HOUR_S)]
+        assert hours == sorted((first + passed) % 24 for passed in range(0, length + 1, step)), rule.text
+
+
+def test_any_text_is_a_rule_or_a_clear_error():
+    chance = random.Random(2)
+    words = ["*", "1", "7", "31", "0", "99", "-", "/", ",", "#", "L", "MON", "JUNE", "é", "²", "@", "?"]
+    refused = 0
+    for _ in range(examples(1000)):
+        fields = ["*"] * 5
+        fields[chance.randrange(5)] = "".join(chance.choices(words, k=chance.randrange(1, 6)))
+        try:
+            rule_of(" ".join(fields), None)
+        except ValueError as error:
+            refused += 1
+            assert any(text in str(error) for text in ("no cron expression", "is unknown", "has no tick")), fields
+    assert 0 < refused < examples(1000)
+
+
 def report(due): ...
+
+
+@pytest.mark.parametrize(
+    ("expression", "doubt"),
+    [
+        ("0 3 1-7 * MON", "also on each weekday MON"),
+        ("* 3 * * *", "every minute"),
+        ("* */6 * * *", "every minute"),
+        ("* * * * SUN", "every minute"),
+        ("*/45 * * * *", "*/45 begins again with each hour"),
+        ("*/90 * * * *", "*/90 begins again with each hour"),
+        ("0 */5 * * *", "*/5 begins again with each day"),
+        ("0 0 */14 * *", "*/14 begins again with each month"),
+        ("0 3 31 * *", "without a day 31"),
+        *((plain, None) for plain in ("* * * * *", "* 9-17 * * MON-FRI", "0-59 3 * * *", "*/15 */6 * */3 *", "0 3 29 2 *", "0 3 31 1-12 *")),
+        *((plain, None) for plain in ("0 3 L * *", "0 3 * * MON#1", "0,45 * * * *", "@hourly", "@weekly")),
+    ],
+)
+def test_an_expression_that_people_misread_warns_when_it_is_declared(expression, doubt, caplog):
+    chronik.every(expression, name="report")(report)
+    assert [doubt in message and "schedule report" in message for message in caplog.messages] == ([True] if doubt else [])
 
 
 @pytest.mark.parametrize(
@@ -116,7 +185,11 @@ def report(due): ...
     [
         ("0 3 * *", {}, ValueError, "five fields"),
         ("0 0 3 * * *", {}, ValueError, "five fields"),
-        ("@daily", {}, ValueError, "five fields"),
+        ("@dayly", {}, ValueError, "one of @hourly, @daily"),
+        ("@reboot", {}, ValueError, "when your program starts"),
+        ("0 25-3 * * *", {}, ValueError, "bad hour"),
+        ("0 22-3/0 * * *", {}, ValueError, "bad hour"),
+        ("0 3 * * MONTAG", {}, ValueError, "bad day-of-week"),
         ("0 24 * * *", {}, ValueError, "bad hour"),
         ("0 0 30 2 *", {}, ValueError, "bad day-of-month"),
         ("0 0 */20 * 1L", {}, ValueError, "no tick in the next 50 years"),

@@ -1,0 +1,81 @@
+"""`chronik schedules` on a real cluster, with workers in the test's process."""
+
+import json
+from datetime import timedelta
+
+import pytest
+
+import chronik
+from chronik._kafka.client.administration import groups, topics
+from tests.conditions import WAIT_S
+from tests.integration.commands import ctl
+from tests.topics.support import client_of, reasons
+
+
+def listed(kafka):
+    return {row["name"]: row for row in json.loads(ctl(kafka, "schedules --format json"))["schedules"]}
+
+
+def test_a_stopped_schedule_is_listed_run_and_removed(kafka):
+    assert "No schedules" in ctl(kafka, "schedules")
+    dues = []
+
+    @chronik.every("@daily", name="report", attempts=1)
+    def report(due):
+        dues.append(due)
+        if len(dues) == 2:
+            raise ValueError("no data")
+
+    due = kafka.tick(report)
+    kafka.run(report)
+    row = listed(kafka)["report"]
+    assert (row["rule"], row["status"], row["last"]["state"]) == ("0 0 * * * in UTC", "stopped", "finished")
+    assert row["next_ms"] == 1000 * (due + timedelta(days=1)).timestamp()
+
+    assert "waits until a process runs" in ctl(kafka, "schedules run report")
+    assert "not finished" in ctl(kafka, "schedules run report", code=1)
+    with pytest.raises(ValueError, match="no data"):
+        kafka.run(report)
+    reasons(kafka, "schedule.report", 1)
+    kafka.wait_for(lambda: listed(kafka)["report"]["open_letters"] == 1, WAIT_S)
+    assert "(manual, dead)" in ctl(kafka, "schedules")
+    assert listed(kafka)["report"]["next_ms"] == row["next_ms"]
+
+    ctl(kafka, "schedules run report")
+    assert "--yes" in ctl(kafka, "schedules remove report", code=2)
+    assert "with 1 unfinished run and 1 open dead letter" in ctl(kafka, "schedules remove report --yes")
+    with client_of(kafka) as client:
+        assert topics.list_topics(client, internal=False) == [] and groups.all_groups(client)[0] == []
+    assert len(dues) == 2
+
+
+async def test_a_running_schedule_runs_at_once_and_is_not_removed(kafka):
+    dues = []
+
+    @chronik.every("0 0 29 2 *", name="report")
+    def report(due):
+        dues.append(due)
+
+    async with chronik.running(report):
+        await kafka.async_wait_for(lambda: kafka.records("schedule.report"), WAIT_S)
+        await kafka.async_wait_for(lambda: listed(kafka).get("report", {}).get("status") == "ok", WAIT_S)
+        assert "waits" not in ctl(kafka, "schedules run report")
+        await kafka.async_wait_for(lambda: dues, WAIT_S)
+        assert "still runs" in ctl(kafka, "schedules remove report --yes", code=1)
+
+
+def test_mistakes_are_named(kafka):
+    assert "there is no schedule nightly" in ctl(kafka, "schedules run nightly", code=4)
+    assert "there is no schedule nightly" in ctl(kafka, "schedules remove nightly --yes", code=4)
+    for line in ("schedules run", "schedules nightly", "schedules start nightly"):
+        assert "chronik schedules run NAME" in ctl(kafka, line, code=2)
+
+
+def test_a_schedule_without_its_topic_withholds_exit_code_0(kafka):
+    report = chronik.every(timedelta(hours=1), name="report")(lambda due: None)
+    kafka.tick(report)
+    kafka.run(report)
+    ctl(kafka, "topic delete schedule.report --yes")
+    assert "report is unknown" in ctl(kafka, "schedules", code=1)
+    ctl(kafka, "schedules remove report --yes")
+    assert listed(kafka) == {}
