@@ -7,6 +7,7 @@ import pytest
 
 import chronik
 from chronik._kafka.client.administration import groups, topics
+from chronik.testing import Cluster
 from tests.conditions import WAIT_S
 from tests.integration.commands import ctl
 from tests.topics.support import client_of, reasons
@@ -79,3 +80,22 @@ def test_a_schedule_without_its_topic_withholds_exit_code_0(kafka):
     assert "report is unknown" in ctl(kafka, "schedules", code=1)
     ctl(kafka, "schedules remove report --yes")
     assert listed(kafka) == {}
+
+
+@pytest.mark.slow
+def test_a_status_is_unknown_until_the_user_has_the_rights_of_the_guide():
+    with Cluster(users={"app": "secret", "viewer": "secret"}, acls=True) as kafka:
+        for resource in ({"topic": "schedule."}, {"topic": "dlq.schedule."}, {"group": "schedule."}):
+            kafka.allow("app", "all", prefix=True, **resource)
+        report = chronik.every(timedelta(hours=1), name="report")(lambda due: None)
+        kafka.tick(report)
+        kafka.run(report)
+        login = {"user": "viewer", "password": "secret"}
+        kafka.allow("viewer", "read", topic="schedule.report")
+        kafka.allow("viewer", "describe", "describe_configs", group="schedule.report")
+        assert "report is unknown" in ctl(kafka, "schedules", code=1, **login)
+        kafka.allow("viewer", "describe", topic="dlq.schedule.report")
+        assert "may not read its dead letters" in ctl(kafka, "schedules", code=1, **login)
+        kafka.allow("viewer", "read", topic="dlq.schedule.report")
+        assert "stopped" in ctl(kafka, "schedules", **login)
+        ctl(kafka, "schedules run report", code=5, **login)

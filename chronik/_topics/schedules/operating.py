@@ -54,12 +54,16 @@ def _facts(client: Client, queue: str, observer: Client) -> Row:
     state = look.state
     if state is None:
         return {"status": "unknown", "problem": "no process has set its rule"}
+    letters = LetterList(observer, queue, Selection())
+    open_letters = letters.counts().total()
+    if letters.hidden_topics:
+        return {"status": "unknown", "problem": f"you may not read its dead letters in {letters.topic}"}
     row = {
         "rule": state.rule,
         "next_ms": 1000 * state.next_s,
         "last": _last_run(client, queue, state),
         "processes": _count_members(client, queue),
-        "open_letters": LetterList(observer, queue, Selection()).counts().total(),
+        "open_letters": open_letters,
     }
     return row | {"status": "paused" if paused_topics(observer, queue) else _status(row, state, look)}
 
