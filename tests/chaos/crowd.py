@@ -12,6 +12,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka.admin import NewTopic
 
 from benchmarks.comparison.crowd import Crowd
 from benchmarks.context import Context
@@ -23,6 +24,16 @@ from tests.processes import wait_until
 
 PARTITIONS = 12
 EVERY_MS = 1_000
+
+
+def create_topic(context):
+    """Each node must be a preferred leader. The cluster's own placement would pass over one that is still starting."""
+    nodes = list(context.system.ports)
+    rotations = [nodes[first:] + nodes[:first] for first in range(len(nodes))]
+    topic = NewTopic(f"{PREFIX}crowd", PARTITIONS, replica_assignment=rotations * (PARTITIONS // len(nodes)))
+    admin = context.admin()
+    admin.create_topics([topic])[topic.topic].result(WAIT_S)
+    return topic.topic
 
 
 def has_returned(context, topic, node):
@@ -56,7 +67,7 @@ def run(context, clients):
     system = context.system
     system.start(context.directory)
     grant(context.admin())
-    topic = context.create_topic(PARTITIONS)
+    topic = create_topic(context)
     crowd = Crowd(context, topic, PARTITIONS, clients, EVERY_MS)
     print(f"{clients} clients are served after {crowd.call_roll():.1f} s", flush=True)
     for how, end in (("SIGTERM", system.stop_node), ("kill -9", system.kill_node)):
