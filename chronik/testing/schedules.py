@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 from functools import partial
 
+from msgspec.structs import replace
+
 from chronik._jobs.client.provisioning import ensure_topic
 from chronik._topics.errors import TopicError, translated
 from chronik._topics.handlers import declared, name_of
@@ -42,7 +44,7 @@ def _maybe_tick(store: Store, rule: Rule) -> State | None:
         state = look.state
         if state is None or state.rule != rule.text:
             state = with_rule(state, look.end, rule, look.now_s)
-        ticked = with_tick(state, look.end, rule, state.next_s)
+        ticked = replace(with_tick(state, look.end, rule, state.next_s), is_ahead=True)
         if store.maybe_change(look, ticked):
             return ticked
     return None

@@ -1,4 +1,7 @@
-"""Seeded steps of tickers with several rules against a plain model. The broker and the worker are real; the test sets time and membership."""
+"""Seeded steps of processes with several rules and wrong clocks against a plain model.
+
+The broker and the worker are real; the test sets time and membership.
+"""
 
 import random
 from dataclasses import dataclass, field
@@ -11,7 +14,7 @@ from chronik._jobs.client.provisioning import ensure_topic
 from chronik._jobs.settings import RETENTION_PAUSE
 from chronik._kafka.client.administration import topics
 from chronik._topics import rollouts
-from chronik._topics.schedules import ticker
+from chronik._topics.schedules import schedule
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.states import with_manual_run
 from chronik._topics.schedules.store import Store, create_topic
@@ -19,7 +22,7 @@ from tests.topics.support import client_of
 
 pytestmark = pytest.mark.slow
 QUEUE = "schedule.report"
-STEPS = 250
+STEPS = 300
 
 
 @dataclass
@@ -27,13 +30,23 @@ class Model:
     """Lists each tick. `settled_s`: no tick up to it is owed. `waiting`: the time of the unfinished run."""
 
     now_s: int
+    """The leader's clock shows it, and is `error_s` ahead of that of the processes."""
+    error_s: int = 0
     period_s: int = 0
     settled_s: int = 0
+    ticked_s: int = 0
     waiting: int | None = None
     runs: list[int] = field(default_factory=list)
+    mended: int = 0
+
+    def ticks(self, after_s, until_s):
+        return [one for one in range(after_s + 1, until_s + 1) if one % self.period_s == 0]
 
     def owed(self):
-        return [one for one in range(self.settled_s + 1, self.now_s + 1) if one % self.period_s == 0]
+        return self.ticks(self.settled_s, self.now_s)
+
+    def would_lose_ticks(self, clock_s):
+        return self.ticks(clock_s + 60, self.settled_s) not in ([], [self.ticked_s])
 
     def wish(self, process, processes):
         """The change that a process should try, as values of attributes."""
@@ -41,11 +54,13 @@ class Model:
             if process.has_ruled and any(one.period_s == self.period_s for one in processes):
                 return None
             is_overdue = self.period_s and self.owed()
-            return {"period_s": process.period_s, "settled_s": self.owed()[0] - 1 if is_overdue else self.now_s}
+            return {"period_s": process.period_s, "settled_s": max(self.ticked_s, self.owed()[0] - 1 if is_overdue else self.now_s)}
         process.has_ruled = True
+        if self.would_lose_ticks(self.now_s) and self.would_lose_ticks(self.now_s - self.error_s):
+            return {"settled_s": self.now_s, "ticked_s": min(self.ticked_s, self.now_s), "mended": self.mended + 1}
         if self.waiting is not None or not self.owed():
             return None
-        return {"waiting": self.owed()[-1], "settled_s": self.owed()[-1]}
+        return dict.fromkeys(("waiting", "settled_s", "ticked_s"), self.owed()[-1])
 
 
 class Process:
@@ -53,8 +68,8 @@ class Process:
         rule = rule_of(timedelta(seconds=period_s), None)
         self.period_s = period_s
         self.has_ruled = False
-        self.ticker = ticker.Ticker(QUEUE, rule)
         self.member = f"host:{number}:report{rollouts.rule_mark(rule.text)}:random"
+        self.schedule = schedule.Schedule(QUEUE, rule, self.member)
 
 
 class SlowStore(Store):
@@ -90,17 +105,22 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
         ensure_topic(client, QUEUE, create_topic)
         kafka.run(report)
         model = Model(1_700_000_000)
+        monkeypatch.setattr(schedule, "wall_time", lambda: model.now_s - model.error_s)
         with SlowStore(client, model) as store:
             for number in range(3, STEPS):
-                (step,) = chance.choices(["time", "look", "arrive", "run", "deploy", "manual"], [5, 8, 9, 2, 1, 0.3])
+                (step,) = chance.choices(["time", "look", "arrive", "run", "deploy", "manual", "clock"], [5, 8, 9, 3, 1, 0.3, 1])
                 if step == "time":
                     model.now_s += chance.choice([1, 2, 5, 5, 300])
+                elif step == "clock":
+                    error_s = 0 if model.error_s else chance.choice([30, 2000, 2000, -2000])
+                    model.now_s += error_s - model.error_s
+                    model.error_s = error_s
                 elif step == "deploy":
                     processes[chance.randrange(3)] = Process(chance.choice([3, 5]), number)
                 elif step == "look":
                     process = chance.choice(processes)
                     wish = model.wish(process, processes)
-                    process.ticker._attempt(client, store, process.member)
+                    process.schedule._attempt(client, store)
                     assert len(store.sent) == (wish is not None), (number, wish, store.sent)
                     writes += [(store.sent.pop(), wish, records)] if wish else []
                 elif step == "manual" and model.period_s and model.waiting is None:
@@ -117,7 +137,7 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
                     model.runs += [] if model.waiting is None else [model.waiting]
                     model.waiting = None
                     assert dues == model.runs, number
-    assert len(dues) >= 3 and stale >= 3
+    assert len(dues) >= 3 and stale >= 3 and model.mended
 
 
 def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(kafka, monkeypatch):
@@ -132,7 +152,26 @@ def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(
             model.now_s += pause_s
             if pause_s == 350:
                 topics.change_settings(client, "topic", QUEUE, {RETENTION_PAUSE: f"0-{1000 * model.now_s}"})
-            process.ticker._attempt(client, store, process.member)
+            process.schedule._attempt(client, store)
             assert not store.sent or store.arrive(*store.sent.pop())
             kafka.run(report)
     assert dues == [1_700_000_400]
+
+
+@pytest.mark.parametrize(("error_s", "warning", "ticks"), [(86_400, "because a clock was wrong", 2), (-86_400, "broker's clock is behind", 1)])
+def test_a_tick_out_of_reach_is_reported_and_mended_unless_the_leaders_clock_is_behind(kafka, monkeypatch, caplog, error_s, warning, ticks):
+    dues = []
+    report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
+    process = Process(100, 0)
+    true_s = 1_700_000_000
+    monkeypatch.setattr(rollouts, "describe_members", lambda *_: {"members": [{"member": process.member}]})
+    monkeypatch.setattr(schedule, "wall_time", lambda: true_s)
+    first_s = true_s + max(error_s, 0)
+    model = Model(first_s)
+    with client_of(kafka) as client, SlowStore(client, model) as store:
+        for model.now_s in (first_s, first_s + 100, first_s - 86_400, first_s - 86_300):
+            process.schedule._attempt(client, store)
+            assert not store.sent or store.arrive(*store.sent.pop())
+            kafka.run(report)
+    assert dues == [first_s + 100, true_s + 100][:ticks]
+    assert caplog.text.count(warning) == 1

@@ -1,7 +1,9 @@
 """Schedules on a real cluster, with workers in the test's process."""
 
 import asyncio
+import runpy
 import threading
+from collections import Counter
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from zoneinfo import ZoneInfo
@@ -15,8 +17,9 @@ from chronik._jobs.client.unfinished import Selection
 from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._topics.schedules import ticker
 from chronik._topics.schedules.rules import rule_of
+from chronik._topics.schedules.schedule import Schedule
 from chronik._topics.schedules.states import Run, State, with_manual_run, with_tick
-from chronik._topics.schedules.store import Store, create_topic
+from chronik._topics.schedules.store import Store, create_topic, survey
 from chronik.testing import Cluster
 from tests.conditions import WAIT_S
 from tests.topics.support import client_of, reasons, settings
@@ -184,6 +187,91 @@ async def test_a_deleted_group_repeats_no_run_and_a_deleted_topic_comes_back(kaf
             await kafka.async_wait_for(lambda: dues, WAIT_S)
     assert store.look().state.run == Run(look.end, int(dues[0].timestamp()), is_manual=True)
     assert settings(kafka, "topic", QUEUE)["retention.ms"] == "-1"
+
+
+@pytest.fixture
+def turns(monkeypatch):
+    """Has the schedules that have had a turn, with the number of their turns."""
+    counts = Counter()
+
+    def take_turn(schedule, client, real=Schedule.take_turn):
+        counts[schedule] += 1
+        return real(schedule, client)
+
+    monkeypatch.setattr(Schedule, "take_turn", take_turn)
+    return counts
+
+
+async def test_waiting_schedules_share_one_ticker_and_take_no_turns(kafka, monkeypatch, turns):
+    surveys = []
+    monkeypatch.setattr(ticker, "survey", lambda client, names, leader: surveys.append(len(names)) or survey(client, names, leader))
+    before = set(threading.enumerate())
+    async with chronik.running(*(chronik.every(YEARLY, name=f"idle-{number}")(lambda due: None) for number in range(6))):
+        await kafka.async_wait_for(lambda: 6 in surveys, WAIT_S)
+        taken = turns.total()
+        await kafka.async_wait_for(lambda: surveys.count(6) >= 4, WAIT_S)
+        assert turns.total() == taken
+        (thread,) = [one for one in set(threading.enumerate()) - before if one.name == "chronik-ticker"]
+    await kafka.async_wait_for(lambda: not thread.is_alive(), WAIT_S)
+
+
+async def test_schedules_whose_requests_hang_hold_up_no_other(kafka, monkeypatch):
+    dues = []
+    hanging = set()
+    release = threading.Event()
+
+    def look(store, real=Store.look):
+        if store._topic != QUEUE:
+            hanging.add(store._topic)
+            release.wait()
+        return real(store)
+
+    monkeypatch.setattr(Store, "look", look)
+    count = ticker.TURNS_AT_ONCE + 1
+    others = [chronik.every(YEARLY, name=f"other-{number}")(lambda due: None) for number in range(count)]
+    async with chronik.running(*others, declared(SECOND, dues)):
+        try:
+            await kafka.async_wait_for(lambda: len(dues) >= 2 and len(hanging) == count, WAIT_S)
+        finally:
+            release.set()
+
+
+async def test_a_waiting_schedule_follows_jumps_of_the_leaders_clock(kafka, monkeypatch, turns, caplog):
+    dues = []
+    ahead_ms = 0
+
+    def shifted(real):
+        return lambda *arguments, **named: (found := real(*arguments, **named))._replace(now_ms=found.now_ms + ahead_ms)
+
+    monkeypatch.setattr(Store, "look", shifted(Store.look))
+    monkeypatch.setattr(ticker, "survey", shifted(survey))
+    monkeypatch.setattr(
+        Store, "maybe_change", lambda store, look, state, real=Store.maybe_change: real(store, look._replace(now_ms=look.now_ms - ahead_ms), state)
+    )
+    async with chronik.running(declared(timedelta(days=10_000), dues)):
+        await kafka.async_wait_for(lambda: any(one.is_waiting for one in list(turns)), WAIT_S)
+        (schedule,) = turns
+        first_s = schedule.look.state.next_s
+        ahead_ms = 20_000 * 86_400_000
+        await kafka.async_wait_for(lambda: dues and schedule.is_waiting, WAIT_S)
+        ahead_ms = 0
+        await kafka.async_wait_for(lambda: schedule.look.state.next_s == first_s, WAIT_S)
+    assert len(dues) == 1 and "because a clock was wrong" in caplog.text
+
+
+async def test_another_service_with_the_same_schedule_is_reported_but_no_other_version(kafka, tmp_path, turns, caplog):
+    def deployed(project, version):
+        folder = tmp_path / f"{project}-{version}"
+        folder.mkdir()
+        (folder / "pyproject.toml").write_text(f'[project]\nname = "{project}"\nversion = "{version}"')
+        (folder / "tasks.py").write_text(f"def cleanup(due):\n    print('{version}')")
+        return chronik.every(YEARLY)(runpy.run_path(str(folder / "tasks.py"), run_name="tasks")["cleanup"])
+
+    async with chronik.running(deployed("billing", 1)), chronik.running(deployed("billing", 2)):
+        await kafka.async_wait_for(lambda: sum(one.is_waiting for one in list(turns)) == 2, WAIT_S)
+        assert "another service" not in caplog.text
+        async with chronik.running(deployed("shop", 1)):
+            await kafka.async_wait_for(lambda: "Schedule tasks.cleanup also belongs to another service" in caplog.text, WAIT_S)
 
 
 @pytest.mark.slow

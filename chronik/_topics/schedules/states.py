@@ -12,6 +12,8 @@ from chronik._kafka.records.reader import Record
 from chronik._topics.schedules.rules import Rule
 
 HEADER = "chronik.schedule"
+CLOCK_SKEW_S = 60
+"""Clocks may differ by so much without being wrong."""
 
 
 class Run(msgspec.Struct, frozen=True):
@@ -34,6 +36,8 @@ class State(msgspec.Struct, frozen=True):
     next_s: int
     ticked_s: int = 0
     run: Run | None = None
+    is_ahead: bool = False
+    """A test has moved it ahead of the clock."""
 
     @property
     def is_run(self) -> bool:
@@ -54,7 +58,7 @@ def with_rule(state: State | None, offset: int, rule: Rule, now_s: int) -> State
     if state is None:
         return State(offset, rule.text, rule.after(now_s))
     settled_s = max(state.ticked_s, min(now_s, state.next_s - 1))
-    return State(offset, rule.text, rule.after(settled_s), state.ticked_s, state.run)
+    return State(offset, rule.text, rule.after(settled_s), state.ticked_s, state.run, state.is_ahead)
 
 
 def with_tick(state: State, offset: int, rule: Rule, now_s: int) -> State:
@@ -67,5 +71,20 @@ def without_ticks_until(state: State, offset: int, rule: Rule, until_s: int) -> 
     return State(offset, rule.text, rule.after(until_s), state.ticked_s, state.run)
 
 
+def is_out_of_reach(state: State, rule: Rule, now_s: int) -> bool:
+    """Whether it would pass over ticks, because the clock was ahead and is corrected. One tick that has run early is no loss."""
+    if state.is_ahead or state.next_s <= now_s + CLOCK_SKEW_S:
+        return False
+    expected_s = rule.after(now_s + CLOCK_SKEW_S)
+    if expected_s == state.ticked_s:
+        expected_s = rule.after(expected_s)
+    return state.next_s > expected_s
+
+
+def within_reach(state: State, offset: int, rule: Rule, now_s: int) -> State:
+    """It forgets a tick in the future, which would put the next rule out of reach, too."""
+    return State(offset, rule.text, rule.after(now_s), min(state.ticked_s, now_s), state.run)
+
+
 def with_manual_run(state: State, offset: int, now_s: int) -> State:
-    return State(offset, state.rule, state.next_s, state.ticked_s, Run(offset, now_s, is_manual=True))
+    return State(offset, state.rule, state.next_s, state.ticked_s, Run(offset, now_s, is_manual=True), state.is_ahead)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import timedelta
 from typing import NamedTuple, Self
 
 import msgspec
 
+from chronik._clock import monotonic
 from chronik._jobs.client.provisioning import request_topic
 from chronik._jobs.client.requests import ask
 from chronik._jobs.queries import JobQuery, JobState
@@ -14,12 +16,14 @@ from chronik._jobs.settings import RETENTION_PAUSE, SCHEDULE_PREFIX
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.consuming.reader import Reader
-from chronik._kafka.client.errors import ignoring
-from chronik._kafka.client.producing.producer import Producer
+from chronik._kafka.client.errors import check_leader, ignoring
+from chronik._kafka.client.producing.request import EncodedBatch, produce
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from chronik._topics.schedules.states import HEADER, State, state_of
+from chronik._topics.schedules.states import CLOCK_SKEW_S, HEADER, State, state_of
 from chronik._topics.times import EPOCH
 
 PREFIX = SCHEDULE_PREFIX
@@ -30,8 +34,6 @@ TOPIC_SETTINGS = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.b
 """A limit of age would delete the state of a yearly schedule."""
 SEARCHED_RECORDS = (1, 16, 10_000)
 """The steps of the search for the state. Each process can have left an invalid record after it."""
-CLOCK_SKEW_MS = 60_000
-"""A pause of retention that ends further ahead was set by an operator, and not by a restore."""
 _UNFINISHED = frozenset(JobState) - {JobState.DYING}
 
 
@@ -43,10 +45,37 @@ class Look(NamedTuple):
     end: int
     now_ms: int
     is_busy: bool
+    leader: int
 
     @property
     def now_s(self) -> int:
         return self.now_ms // 1000
+
+
+class Survey(NamedTuple):
+    """A survey has the little that shows whether the schedules of one leader have changed."""
+
+    ends: dict[str, tuple[bytes | None, int]]
+    """It has the id and the end of each topic that the node still leads."""
+    now_ms: int
+    """The leader's clock has shown this at the monotonic time `read_s`."""
+    read_s: float
+
+    def confirms(self, topic: str, look: Look) -> bool:
+        """Whether the state is the same, and the clock was not set back to before the look."""
+        return self.ends.get(topic) == (look.topic_id, look.end) and self.now_ms >= look.now_ms
+
+
+def survey(client: Client, names: Collection[str], leader: int) -> Survey:
+    """The number of its requests does not depend on that of the topics."""
+    metadata = client.snapshot(names)
+    led = [(topic, 0) for topic in names if metadata.leaders.get((topic, 0)) == leader]
+    if not led:
+        return Survey({}, 0, monotonic())
+    ends = list_offsets(client, dict.fromkeys(led, LATEST), READ_COMMITTED)
+    (topic, _), end = next(iter(ends.items()))
+    now_ms = ask(client, topic, JobQuery(topic, 0, end, end + 1, _UNFINISHED)).wall_ms
+    return Survey({topic: (metadata.topic_id(topic), end) for (topic, _), end in ends.items()}, now_ms, monotonic())
 
 
 def create_topic(client: Client, name: str) -> None:
@@ -71,15 +100,12 @@ class Store:
     def __init__(self, client: Client, topic: str) -> None:
         self._client = client
         self._topic = topic
-        self._producer = Producer(client, is_idempotent=False)  # a second copy of a record is invalid anyway
-        self._restored: tuple[bytes, int] | None = None
-        """It has the id of the topic, and the result of `restored_s`."""
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._producer.close()
+        """The client belongs to the caller."""
 
     def look(self) -> Look:
         reader = Reader(self._client, self._topic, [0])
@@ -87,19 +113,23 @@ class Store:
         state = _newest_state(reader)
         offset = end if state is None or state.run is None else state.run.offset
         answer = ask(self._client, self._topic, JobQuery(self._topic, 0, offset, offset + 1, _UNFINISHED))
-        return Look(state, reader.topic_id, end, answer.wall_ms, is_busy=offset < end and bool(answer.spans))
+        is_busy = offset < end and bool(answer.spans)
+        return Look(state, reader.topic_id, end, answer.wall_ms, is_busy, self._client.retry(self._leader))
+
+    def _leader(self) -> int:
+        (leader,) = self._client.leaders([(self._topic, 0)])
+        return leader
 
     def restored_s(self, look: Look) -> int:
-        """Return when the topic, or its cluster, was restored from a backup, or 0. The state may lack ticks that have run until then."""
-        if self._restored is None or self._restored[0] != look.topic_id:
-            pause = ""
-            with ignoring(ErrorCode.TOPIC_AUTHORIZATION_FAILED):
-                pause = next(
-                    (row["value"] or "" for row in topics.settings(self._client, "topic", self._topic) if row["name"] == RETENTION_PAUSE), ""
-                )
-            until_ms = int(pause.partition("-")[2] or 0)
-            self._restored = look.topic_id, until_ms // 1000 if until_ms <= look.now_ms + CLOCK_SKEW_MS else 0
-        return self._restored[1]
+        """Return when the topic, or its cluster, was restored from a backup, or 0. The state may lack ticks that have run until then.
+
+        A pause of retention that ends in the future was set by an operator, and not by a restore.
+        """
+        pause = ""
+        with ignoring(ErrorCode.TOPIC_AUTHORIZATION_FAILED):
+            pause = next((row["value"] or "" for row in topics.settings(self._client, "topic", self._topic) if row["name"] == RETENTION_PAUSE), "")
+        until_s = int(pause.partition("-")[2] or 0) // 1000
+        return until_s if until_s <= look.now_s + CLOCK_SKEW_S else 0
 
     def maybe_change(self, look: Look, state: State) -> bool:
         """Returns False if another record has come first. The value is the argument of the run."""
@@ -107,8 +137,15 @@ class Store:
         value = None if run is None else EPOCH + timedelta(seconds=run.due_s)
         headers = [(HEADER, msgspec.json.encode(state))]
         record = Record(0, look.now_ms, None if run is None else KEY, msgspec.json.encode(value), headers)
-        (written,) = self._producer.write(self._topic, [record], [0])
-        return written.first_offset == state.offset
+        batch = EncodedBatch(look.topic_id, bytes(build_batch([record])))
+        return self._client.retry(lambda: self._append(batch), repeatable=False) == state.offset
+
+    def _append(self, batch: EncodedBatch) -> int:
+        """Return its offset. It needs no idempotent producer, because a second copy of a record is invalid anyway."""
+        tp = self._topic, 0
+        result = produce(self._client, self._leader(), {tp: batch})[tp]
+        check_leader(result.error_code, f"write records to {self._topic}", result.error_message)
+        return result.base_offset
 
 
 def _newest_state(reader: Reader) -> State | None:

@@ -14,9 +14,11 @@ from chronik._topics.handlers import Handler
 from chronik._topics.places import Places
 from chronik._topics.rollouts import rule_mark
 from chronik._topics.schedules.declaring import rules
+from chronik._topics.schedules.schedule import SOON_S, Schedule
+from chronik._topics.schedules.services import service_mark
 from chronik._topics.schedules.states import state_of
 from chronik._topics.schedules.store import PREFIX, create_topic, skip_runs_of_deleted_group
-from chronik._topics.schedules.ticker import SOON_S, Ticker
+from chronik._topics.schedules.ticker import tickers
 from chronik._topics.threads import Threads
 from chronik._topics.worker import REQUEST_S, Worker, WorkerState
 
@@ -56,34 +58,34 @@ class TickingWorker(ScheduleWorker):
     def __init__(self, handler: Handler) -> None:
         super().__init__(handler)
         rule = rules[handler]
-        self._ticker = Ticker(handler.topic, rule)
-        self.parts.append(self._ticker)
-        self.member = member_name(handler.name[:80] + rule_mark(rule.text))
+        self.member = member_name(handler.name[:75] + rule_mark(rule.text) + service_mark(handler.function))
+        self._schedule = Schedule(handler.topic, rule, self.member)
+        self.parts.append(self._schedule)
 
     @property
     def is_working(self) -> bool:
-        return super().is_working and self._ticker.look is not None
+        return super().is_working and self._schedule.look is not None
 
     def start(self, places: Places, threads: Threads) -> None:
         super().start(places, threads)
-        self._ticker.start(self.link.client(REQUEST_S), self.member)
+        tickers.get().start(self._schedule, self.link.cluster, self.link.client(REQUEST_S))
 
     def _ensure_group(self, client: Client) -> None:
         super()._ensure_group(client)
         skip_runs_of_deleted_group(client, self.handler.topic)
 
     def stop_taking(self) -> None:
-        self._ticker.stop()
+        tickers.get().stop(self._schedule)
         super().stop_taking()
 
     async def is_run(self, job: Job) -> bool:
         """A group that was reset gets the old runs again. All but the newest are known to be finished."""
         if not await super().is_run(job):
             return False
-        while self._ticker.look is None:
+        while self._schedule.look is None:
             if self.state >= WorkerState.DRAINING:
                 raise Retry(after=0)
             await asyncio.sleep(SOON_S)
-        look = self._ticker.look
+        look = self._schedule.look
         newest = look.state.run if look.state is not None and look.topic_id == job.source.topic_id else None
         return newest is None or job.record.offset >= newest.offset
