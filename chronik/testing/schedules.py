@@ -28,7 +28,8 @@ def add_tick(function: object, timeout_s: float) -> datetime:
         raise TopicError(f"{name_of(function)} has {len(own)} schedules; tick needs a function with one @chronik.every(…) above its other decorators")
     handler = own[0]
     rule = rules[handler]
-    with translated(), link_to(handler.destination).client() as client, Store(client, handler.topic) as store:
+    with translated(), link_to(handler.destination).client() as client:
+        store = Store(client, handler.topic)
         ensure_topic(client, handler.topic, create_topic)
         ensure_group(handler.group, handler.topic, client)
         goal = f"the last run of {handler.name} did not end"

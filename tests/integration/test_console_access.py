@@ -147,7 +147,8 @@ def test_a_schedule_needs_the_rights_of_its_guide(console, cluster):
     def allow(operation, resource):
         acls.add(client, [Acl(resource, queue, Pattern.LITERAL, "User:ann", "*", operation, Permission.ALLOW)])
 
-    with Client(parse_servers(cluster.bootstrap), 60, access=Access(Login("admin", "secret:admin"))) as client, Store(client, queue) as store:
+    with Client(parse_servers(cluster.bootstrap), 60, access=Access(Login("admin", "secret:admin"))) as client:
+        store = Store(client, queue)
         ensure_topic(client, queue, create_topic)
         assert store.maybe_change(store.look(), State(0, "every 1 d", 1 << 32))
         share_groups.reset(client, queue, {(queue, 0): 1})

@@ -106,37 +106,37 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
         kafka.run(report)
         model = Model(1_700_000_000)
         monkeypatch.setattr(schedule, "wall_time", lambda: model.now_s - model.error_s)
-        with SlowStore(client, model) as store:
-            for number in range(3, STEPS):
-                (step,) = chance.choices(["time", "look", "arrive", "run", "deploy", "manual", "clock"], [5, 8, 9, 3, 1, 0.3, 1])
-                if step == "time":
-                    model.now_s += chance.choice([1, 2, 5, 5, 300])
-                elif step == "clock":
-                    error_s = 0 if model.error_s else chance.choice([30, 2000, 2000, -2000])
-                    model.now_s += error_s - model.error_s
-                    model.error_s = error_s
-                elif step == "deploy":
-                    processes[chance.randrange(3)] = Process(chance.choice([3, 5]), number)
-                elif step == "look":
-                    process = chance.choice(processes)
-                    wish = model.wish(process, processes)
-                    process.schedule._attempt(client, store)
-                    assert len(store.sent) == (wish is not None), (number, wish, store.sent)
-                    writes += [(store.sent.pop(), wish, records)] if wish else []
-                elif step == "manual" and model.period_s and model.waiting is None:
-                    look = store.look()
-                    writes.append(((look, with_manual_run(look.state, look.end, look.now_s)), {"waiting": model.now_s}, records))
-                elif step == "arrive" and writes:
-                    write, wish, seen = writes.pop(chance.choice([-1, -1, 0]))
-                    assert store.arrive(*write) == (seen == records)
-                    vars(model).update(wish if seen == records else {})
-                    stale += seen != records
-                    records += 1
-                elif step == "run":
-                    kafka.run(report)
-                    model.runs += [] if model.waiting is None else [model.waiting]
-                    model.waiting = None
-                    assert dues == model.runs, number
+        store = SlowStore(client, model)
+        for number in range(3, STEPS):
+            (step,) = chance.choices(["time", "look", "arrive", "run", "deploy", "manual", "clock"], [5, 8, 9, 3, 1, 0.3, 1])
+            if step == "time":
+                model.now_s += chance.choice([1, 2, 5, 5, 300])
+            elif step == "clock":
+                error_s = 0 if model.error_s else chance.choice([30, 2000, 2000, -2000])
+                model.now_s += error_s - model.error_s
+                model.error_s = error_s
+            elif step == "deploy":
+                processes[chance.randrange(3)] = Process(chance.choice([3, 5]), number)
+            elif step == "look":
+                process = chance.choice(processes)
+                wish = model.wish(process, processes)
+                process.schedule._attempt(client, store)
+                assert len(store.sent) == (wish is not None), (number, wish, store.sent)
+                writes += [(store.sent.pop(), wish, records)] if wish else []
+            elif step == "manual" and model.period_s and model.waiting is None:
+                look = store.look()
+                writes.append(((look, with_manual_run(look.state, look.end, look.now_s)), {"waiting": model.now_s}, records))
+            elif step == "arrive" and writes:
+                write, wish, seen = writes.pop(chance.choice([-1, -1, 0]))
+                assert store.arrive(*write) == (seen == records)
+                vars(model).update(wish if seen == records else {})
+                stale += seen != records
+                records += 1
+            elif step == "run":
+                kafka.run(report)
+                model.runs += [] if model.waiting is None else [model.waiting]
+                model.waiting = None
+                assert dues == model.runs, number
     assert len(dues) >= 3 and stale >= 3 and model.mended
 
 
@@ -146,7 +146,8 @@ def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(
     process = Process(100, 0)
     monkeypatch.setattr(rollouts, "describe_members", lambda *_: {"members": [{"member": process.member}]})
     model = Model(1_700_000_000)
-    with client_of(kafka) as client, SlowStore(client, model) as store:
+    with client_of(kafka) as client:
+        store = SlowStore(client, model)
         ensure_topic(client, QUEUE, create_topic)
         for pause_s in (0, 350, 0, 50):
             model.now_s += pause_s
@@ -168,7 +169,8 @@ def test_a_tick_out_of_reach_is_reported_and_mended_unless_the_leaders_clock_is_
     monkeypatch.setattr(schedule, "wall_time", lambda: true_s)
     first_s = true_s + max(error_s, 0)
     model = Model(first_s)
-    with client_of(kafka) as client, SlowStore(client, model) as store:
+    with client_of(kafka) as client:
+        store = SlowStore(client, model)
         for model.now_s in (first_s, first_s + 100, first_s - 86_400, first_s - 86_300):
             process.schedule._attempt(client, store)
             assert not store.sent or store.arrive(*store.sent.pop())

@@ -37,8 +37,8 @@ def _frequent_looks(monkeypatch):
 
 @pytest.fixture
 def store(kafka):
-    with client_of(kafka) as client, Store(client, QUEUE) as made:
-        yield made
+    with client_of(kafka) as client:
+        yield Store(client, QUEUE)
 
 
 def declared(when, dues, **options):

@@ -49,8 +49,7 @@ def describe(client: Client, name: str, observer: Client) -> Row:
 
 
 def _facts(client: Client, queue: str, observer: Client) -> Row:
-    with Store(client, queue) as store:
-        look = store.look()
+    look = Store(client, queue).look()
     state = look.state
     if state is None:
         return {"status": "unknown", "problem": "no process has set its rule"}
@@ -95,14 +94,14 @@ def _status(row: Row, state: State, look: Look) -> str:
 
 def run_now(client: Client, name: str) -> None:
     """Add a run with the present time. The next tick stays as it is. Raises ScheduleError."""
-    with Store(client, PREFIX + name) as store:
-        look = store.look()
-        if look.state is None:
-            raise ScheduleError("not_found", f"no process has set the rule of schedule {name}", "start one with `chronik run`")
-        if look.is_busy:
-            raise ScheduleError("stale", "the last run is not finished", f"wait for it, or act on it as a job of group {PREFIX}{name}")
-        if not store.maybe_change(look, with_manual_run(look.state, look.end, look.now_s)):
-            raise ScheduleError("stale", "the schedule has just changed, so no run was started", "look at its last run, and try again")
+    store = Store(client, PREFIX + name)
+    look = store.look()
+    if look.state is None:
+        raise ScheduleError("not_found", f"no process has set the rule of schedule {name}", "start one with `chronik run`")
+    if look.is_busy:
+        raise ScheduleError("stale", "the last run is not finished", f"wait for it, or act on it as a job of group {PREFIX}{name}")
+    if not store.maybe_change(look, with_manual_run(look.state, look.end, look.now_s)):
+        raise ScheduleError("stale", "the schedule has just changed, so no run was started", "look at its last run, and try again")
 
 
 def check_stopped(client: Client, name: str) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from datetime import timedelta
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 import msgspec
 
@@ -95,17 +95,11 @@ def skip_runs_of_deleted_group(client: Client, topic: str) -> None:
 
 
 class Store:
-    """The topic of one schedule, for one thread. A context manager."""
+    """The topic of one schedule, for one thread."""
 
     def __init__(self, client: Client, topic: str) -> None:
         self._client = client
         self._topic = topic
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        """The client belongs to the caller."""
 
     def look(self) -> Look:
         reader = Reader(self._client, self._topic, [0])

@@ -22,8 +22,8 @@ class Schedule:
 
     @contextmanager
     def _store(self):
-        with self._site.client() as client, Store(client, SCHEDULE) as store:
-            yield store
+        with self._site.client() as client:
+            yield Store(client, SCHEDULE)
 
     def work(self):
         if self.is_unfinished and self._model.has_workers and not self.is_paused:
