@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
-from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, RATE_EXAMPLES, RATE_PATTERN, UNLIMITED
+from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, RATE_EXAMPLES, RATE_SETTING_PATTERN, UNLIMITED
 from chronik._jobs.settings import KEY_ORDER as KEY_ORDER
 from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._jobs.settings import RETENTION_HOLD as RETENTION_HOLD
@@ -70,7 +70,12 @@ SHARE.group_only(
 SHARE.group_only("share.redelivery.backoff.max.ms", _T.INT, "900000", "The wait after a failed delivery stops growing here.", Range(0), acts=True)
 SHARE.group_only(RETENTION_HOLD, _T.BOOLEAN, "false", "Retention keeps the records that the group has not finished.", acts=True)
 SHARE.group_only(KEY_ORDER, _T.BOOLEAN, "false", "A record is delivered only when the earlier records of its key are finished.", acts=True)
-_limit(RATE, "Jobs that may begin in a time, on all members together.", f"{RATE_PATTERN}|{UNLIMITED}", f"none or a rate {RATE_EXAMPLES}")
+_limit(
+    RATE,
+    "Jobs that may begin in a time, on all members together.",
+    f"{RATE_SETTING_PATTERN}|{UNLIMITED}",
+    f"none, a rate {RATE_EXAMPLES}, or one with a burst such as 1000/d/burst50",
+)
 _limit(KEY_CONCURRENCY, "Keys take turns, and so many records of each are out at most.", f"[1-9][0-9]{{0,3}}|10000|{UNLIMITED}", "none or 1 to 10000")
 _limit(KEY_LATEST, "Only the newest due record of a key is delivered; older ones are finished.", "true|false", "true or false")
 SHARE.group_only(PAUSED_TOPICS, _T.LIST, "", "Topics of which members get no records; * pauses all.", acts=True)

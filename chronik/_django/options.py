@@ -18,7 +18,7 @@ from chronik._topics.topic import Topic
 SEND_TIMEOUT_S = 20
 """It is below the 30 s after which gunicorn kills a request, so a task that was not stored is still logged."""
 _OF_ENTRY = ("BACKEND", "QUEUES", "OPTIONS")
-_OF_HANDLER = ("attempts", "backoff", "max_backoff", "timeout", "rate", "concurrency")
+_OF_HANDLER = ("attempts", "backoff", "max_backoff", "timeout", "rate", "burst", "concurrency")
 _OF_BACKEND = ("queues", "outbox", "url", "prefix", "send_timeout")
 _HANDLER_DEFAULTS = {"attempts": 1}
 """Django repeats no task, so tasks that are written for it do not expect that."""

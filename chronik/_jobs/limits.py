@@ -17,6 +17,9 @@ LIMIT_SETTINGS = tuple(name + suffix for name in (RATE, KEY_CONCURRENCY, KEY_LAT
 UNLIMITED = "none"
 KEY_CONCURRENCY_MAX = 10_000
 RATE_PATTERN = r"([1-9][0-9]{0,8})/([1-9][0-9]{0,3})?([smhd])"
+BURST_SIGN = "/burst"
+"""In a setting, a rate can end with this and a number. Nodes before 0.7.0 would take that for no limit."""
+RATE_SETTING_PATTERN = rf"{RATE_PATTERN}(?:{BURST_SIGN}([1-9][0-9]{{0,8}}))?"
 RATE_EXAMPLES = "such as 10/s, 100/m, 5000/h, 1000/d or 5/10s"
 _UNIT_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
@@ -26,6 +29,19 @@ class Rate(NamedTuple):
 
     jobs: int
     period_ms: int
+    burst: int = 1
+    """So many of them may begin at once after a quiet time."""
+
+    @property
+    def interval_ms(self) -> int:
+        """The mean time between two jobs."""
+        return self.period_ms // self.jobs
+
+    def check_burst(self) -> None:
+        """Raise ValueError if the burst leaves too little of the rate. A new coordinator grants only that rest in its first period."""
+        burst_max = (self.jobs + 1) // 2
+        if self.burst > burst_max:
+            raise ValueError(f"burst is {self.burst}, but can be at most half of the rate's jobs, which is {burst_max}")
 
 
 class Entry(NamedTuple):
@@ -41,11 +57,11 @@ class Entry(NamedTuple):
 
 def read_rate(text: str) -> Rate | None:
     """Return None for a text that is no rate."""
-    found = re.fullmatch(RATE_PATTERN, text)
+    found = re.fullmatch(RATE_SETTING_PATTERN, text)
     if found is None:
         return None
-    jobs, units, unit = found.groups()
-    return Rate(int(jobs), int(units or 1) * _UNIT_MS[unit])
+    jobs, units, unit, burst = found.groups()
+    return Rate(int(jobs), int(units or 1) * _UNIT_MS[unit], int(burst or 1))
 
 
 def read_entries(setting: str) -> list[Entry]:

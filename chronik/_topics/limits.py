@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from chronik._jobs.client.group_setup import GroupSetup
 from chronik._jobs.limits import (
+    BURST_SIGN,
     DECLARED,
     KEY_CONCURRENCY,
     KEY_CONCURRENCY_MAX,
@@ -25,6 +26,7 @@ from chronik._jobs.limits import (
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
 from chronik._kafka.client.retries import WarnOnce
+from chronik._kafka.errors import ErrorCode
 from chronik._topics.rollouts import is_claimed, limits_mark, members_of
 
 log = logging.getLogger("chronik")
@@ -36,11 +38,11 @@ class Limits(NamedTuple):
     rate: str | None = None
     per_key: int | None = None
     latest: bool = False
+    burst: int | None = None
 
     def check(self, is_ordered: bool) -> None:
         """Raises ValueError."""
-        if self.rate is not None and not (isinstance(self.rate, str) and read_rate(self.rate)):
-            raise ValueError(f"rate is {self.rate!r}, but must be a text with whole numbers, {RATE_EXAMPLES}")
+        self._check_rate()
         if not isinstance(self.latest, bool):
             raise TypeError(f"latest is {self.latest!r}, but must be True or False")
         if self.per_key is None:
@@ -51,9 +53,22 @@ class Limits(NamedTuple):
             other = "ordered" if is_ordered else "latest"
             raise ValueError(f"per_key is {self.per_key}, but {other}=True runs one value of a key at a time; leave one of them out")
 
+    def _check_rate(self) -> None:
+        rate = read_rate(self.rate) if isinstance(self.rate, str) and BURST_SIGN not in self.rate else None
+        if self.rate is not None and rate is None:
+            raise ValueError(f"rate is {self.rate!r}, but must be a text with whole numbers, {RATE_EXAMPLES}")
+        if self.burst is None:
+            return
+        if rate is None:
+            raise ValueError(f'burst is {self.burst!r}, but there is no rate; add one, such as rate="1000/d"')
+        if type(self.burst) is not int or self.burst < 1:
+            raise ValueError(f"burst is {self.burst!r}, but must be a whole number of at least 1")
+        rate._replace(burst=self.burst).check_burst()
+
     def values(self) -> dict[str, str | None]:
         """By the operator's setting of each limit."""
-        return {RATE: self.rate, KEY_CONCURRENCY: None if self.per_key is None else str(self.per_key), KEY_LATEST: "true" if self.latest else None}
+        rate = f"{self.rate}{BURST_SIGN}{self.burst}" if self.burst not in (None, 1) else self.rate
+        return {RATE: rate, KEY_CONCURRENCY: None if self.per_key is None else str(self.per_key), KEY_LATEST: "true" if self.latest else None}
 
 
 def declare_limits(group: GroupSetup, topic: str, limits: Limits) -> None:
@@ -68,11 +83,22 @@ def declare_limits(group: GroupSetup, topic: str, limits: Limits) -> None:
         if present and not wanted:
             log.warning("Group %s loses %s=%s, because the handler does not declare it", group.name, name + DECLARED, present[-1])
         if present != wanted:
-            group.replace_items(name + DECLARED, list(map(str, present)), list(map(str, wanted)))
+            _replace_entries(group, name + DECLARED, present, wanted)
         chosen = entry_for(topic, group.value(name))
         if value is not None and chosen is not None and chosen.value != value:
             text = "Group %s has %s=%s from an operator, which holds for topic %s in place of the handler's %s. To end that, run: %s"
             log.warning(text, group.name, name, chosen, topic, value, f"chronik config unset group {group.name} {name}")
+
+
+def _replace_entries(group: GroupSetup, setting: str, old: list[Entry], new: list[Entry]) -> None:
+    try:
+        group.replace_items(setting, list(map(str, old)), list(map(str, new)))
+    except RefusedError as error:
+        has_burst = any(BURST_SIGN in entry.value for entry in new)
+        if error.code != ErrorCode.INVALID_CONFIG or not has_burst:
+            raise
+        advice = "burst needs brokers of Chronik 0.7.0 or later. Upgrade all nodes, then run: chronik upgrade finalize"
+        raise RefusedError(error.what, error.code, advice) from error
 
 
 class LimitsWatch:

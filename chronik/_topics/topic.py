@@ -200,6 +200,7 @@ class Topic(Generic[T]):
         per_key: int | None = None,
         latest: bool = False,
         rate: str | None = None,
+        burst: int | None = None,
         attempts: int | None = 10,
         backoff: float | timedelta = 1,
         max_backoff: float | timedelta | None = None,
@@ -216,7 +217,8 @@ class Topic(Generic[T]):
             ordered: begin a value only when the earlier ones with its key are done or dead.
             per_key: how many values of one key run at once, in all processes together. Keys take turns, as with `ordered` and `latest`.
             latest: run one value of a key at a time, and of those that wait only the newest. The older ones are finished unhandled.
-            rate: how many calls begin in a time, in all processes together, such as `"100/m"`. The units are s, m, h and d.
+            rate: how many calls for this topic begin in a time, in all processes together, such as `"100/m"`. The units are s, m, h and d.
+            burst: how many of the rate's calls may begin at once after a quiet time, up to half of them. Without it, they begin evenly.
             attempts: how many calls of a value may fail, up to 4,000. With None, it is tried for ever.
             backoff: the wait after the first failure, in seconds or as a timedelta. It doubles after each further one, and varies by a quarter.
             max_backoff: the longest wait. By default 15 minutes, or `backoff` if that is longer.
@@ -226,7 +228,7 @@ class Topic(Generic[T]):
         _check_count(concurrency, "concurrency", CONCURRENCY_MAX)
         if attempts is not None:
             _check_count(attempts, "attempts", handlers.ATTEMPTS_MAX)
-        limits = Limits(rate, per_key, latest)
+        limits = Limits(rate, per_key, latest, burst)
         limits.check(ordered)
         plan = GroupPlan(group, attempts, ordered, limits)
         backoff_s = seconds_of(backoff, "backoff")

@@ -83,7 +83,7 @@ class _TestWorker(Worker):
     rollout_s = 0.0
 
     def __init__(self, handler: Handler, failures: list[Decision], due_within_s: float) -> None:
-        without_rate = handler.group.limits._replace(rate=None)
+        without_rate = handler.group.limits._replace(rate=None, burst=None)
         super().__init__(handler, plan=handler.group._replace(limits=without_rate))
         self.delays = _Delays(handler, due_within_s)
         self.postponed: dict[Job, Decision] = {}

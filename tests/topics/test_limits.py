@@ -34,6 +34,11 @@ async def start_and_stop(topic, **limits):
         ({"rate": 100}, "such as 10/s"),
         ({"rate": "100/minute"}, "such as 10/s"),
         ({"rate": "0.5/s"}, "whole numbers"),
+        ({"rate": "100/m/burst5"}, "such as 10/s"),
+        ({"burst": 5}, "there is no rate"),
+        ({"rate": "100/m", "burst": 0}, "at least 1"),
+        ({"rate": "100/m", "burst": "5"}, "whole number"),
+        ({"rate": "100/m", "burst": 51}, "half of the rate's jobs, which is 50"),
         ({"per_key": 0}, "from 1 to"),
         ({"per_key": True}, "from 1 to"),
         ({"per_key": 2, "ordered": True}, "ordered=True runs one value"),
@@ -74,9 +79,21 @@ async def test_two_workers_keep_the_rate_and_the_places_and_a_quiet_key_has_its_
     assert most["busy"] <= 2 and begun.count("busy") < 200
 
 
-def test_a_test_does_not_wait_for_the_rate(kafka):
+@pytest.mark.asyncio
+async def test_a_burst_begins_at_once_and_the_rest_waits(kafka):
+    begun = []
+    calls.handler(group="crm", rate="100/d", burst=20)(begun.append)
+    await calls.asend_many(range(30))
+    async with chronik.running():
+        await kafka.async_wait_for(lambda: kafka.lag("crm") == 10, PATIENCE_S)
+    assert len(begun) == 20
+    assert (await asyncio.to_thread(settings, kafka, "group", "crm"))[RATE + DECLARED] == "calls:100/d/burst20"
+
+
+@pytest.mark.parametrize("limits", [{"rate": "1/h"}, {"rate": "4/d", "burst": 2}])
+def test_a_test_does_not_wait_for_the_rate(kafka, limits):
     seen = []
-    calls.handler(group="crm", rate="1/h")(seen.append)
+    calls.handler(group="crm", **limits)(seen.append)
     calls.send_many(range(5))
     kafka.run()
     assert sorted(seen) == [0, 1, 2, 3, 4]

@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from broker.metadata.builder import NAMED_CONFIGS, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import RELEASE_0_3, RELEASE_0_5, RELEASE_0_6, check_finalized
+from broker.metadata.levels import RELEASE_0_3, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, check_finalized
 from broker.metadata.operations.draft import Draft
 from broker.settings import SettingDefinition
 from broker.settings.client_metrics import CLIENT_METRICS_SETTINGS, subscription_of
 from broker.settings.groups import GROUP_SETTINGS, check_group_configs
 from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
-from chronik._jobs.limits import LIMIT_SETTINGS
+from chronik._jobs.limits import BURST_SIGN, DECLARED, LIMIT_SETTINGS, RATE, read_entries, read_rate
 from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -54,9 +54,23 @@ class NamedResources(NamedTuple):
         for setting, level in _LEVELS.items():
             if setting in configs:
                 check_finalized(draft.image, level, f"The setting {setting}", ErrorCode.INVALID_CONFIG)
+        for setting in (RATE, RATE + DECLARED):
+            _check_bursts(draft.image, setting, configs.get(setting, ""))
         if not before and len(self.stored(draft.image)) >= self.count_max:
             text = f"{self.count_max} {self.noun}s have settings, which is the limit. Delete settings that are not needed."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
+
+
+def _check_bursts(image: MetadataImage, setting: str, text: str) -> None:
+    for entry in read_entries(text):
+        rate = read_rate(entry.value)
+        if rate is None or BURST_SIGN not in entry.value:
+            continue
+        check_finalized(image, RELEASE_0_7, "A rate with a burst", ErrorCode.INVALID_CONFIG)
+        try:
+            rate.check_burst()
+        except ValueError as error:
+            raise KafkaError(ErrorCode.INVALID_CONFIG, f"Invalid value {entry} for configuration {setting}: {error}") from None
 
 
 _GROUPS = NamedResources(RESOURCE_GROUP, "group", GROUP_SETTINGS, check_group_configs, count_max=GROUPS_MAX)

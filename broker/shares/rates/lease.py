@@ -1,20 +1,26 @@
 """The tokens that one queue has got from its group's rate limiter. No asyncio.
 
-A queue asks for tokens only while a fetch waits, and they expire after `SAVED_MS`. So no burst can build up.
+A queue asks for tokens only while a fetch waits, and they expire soon. So only the coordinator can save tokens for a burst.
+But an expired token is lost, and a slow rate has few. So they last longer if the rate's margin allows it, or if the node is starved.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from broker.coordinator.groups.share.rate_limiter import PAUSE_MS_MAX, SAVED_MS, TokenGrant
+from broker.coordinator.groups.share.rate_limiter import PAUSE_MS_MAX, TokenGrant
+from broker.coordinator.groups.share.token_bucket import MARGIN, SAVED_MS
 from broker.partition.partition import Partition
 from broker.shares.base.context import ShareContext
+from broker.shares.base.peers import TIMEOUT_MS
 from broker.shares.rates.requests import AskForTokens, TokenRequest
+from chronik._jobs.limits import Rate
 from chronik._jobs.obstacles import Obstacle
 
 ANSWER_MS_MAX = 1_000
-"""A later grant is not used, because it would meet those that were made since."""
+"""A later grant of a fast rate is not used, because it would meet those that were made since."""
+TICKS = 10
+"""The timer wheel has so many ticks in `SAVED_MS`. A starved node needs longer for them, because each takes a turn of its loop."""
 RETRY_MS = 100
 WAITING_MS = 5 * PAUSE_MS_MAX
 """Jobs count as waiting for the rate for so long after a refusal."""
@@ -34,6 +40,9 @@ class TokenLease:
         self._tokens = 0
         self._valid_until_ms = 0
         """The tokens may be used before this time."""
+        self._ticks_left = 0
+        self._too_late_ms = 0
+        """While ticks are left, the tokens may also be used before this time."""
         self._may_ask = True
         self._obstacle = ""
         self._waits_until_ms = 0
@@ -41,7 +50,9 @@ class TokenLease:
 
     def tokens(self) -> int:
         """Return how many jobs may begin now."""
-        return self._tokens if self._context.clock.now_ms() < self._valid_until_ms else 0
+        now_ms = self._context.clock.now_ms()
+        is_node_behind = self._ticks_left > 0 and now_ms < self._too_late_ms
+        return self._tokens if now_ms < self._valid_until_ms or is_node_behind else 0
 
     def spend(self, jobs: int) -> None:
         self._tokens -= jobs
@@ -73,15 +84,33 @@ class TokenLease:
 
     def _note(self, grant: TokenGrant | None, asked_ms: int) -> None:
         now_ms = self._context.clock.now_ms()
-        if grant is None or now_ms - asked_ms > ANSWER_MS_MAX:
+        rate = self._context.settings(self._group).limits.of(self._partition.topic).rate
+        if rate is None:
+            self._may_ask = True
+            return
+        if grant is None or now_ms - asked_ms > _delay_ms_max(rate):
             self._pause(RETRY_MS, Obstacle.NO_COORDINATOR)
             return
         self._tokens = grant.jobs
-        self._valid_until_ms = now_ms + SAVED_MS
+        self._valid_until_ms = max(now_ms + SAVED_MS, asked_ms + _harmless_delay_ms(rate))
+        self._too_late_ms = asked_ms + _delay_ms_max(rate) + SAVED_MS
+        self._count_ticks()
         if grant.pause_ms:
             self._pause(grant.pause_ms, Obstacle.RATE_LIMIT)
         else:
             self._may_ask = True
+
+    def _count_ticks(self) -> None:
+        if not self._tokens:
+            return
+        if not self._ticks_left:
+            self._context.wheel.add(1, self._tick)
+        self._ticks_left = TICKS
+
+    def _tick(self) -> None:
+        self._ticks_left = self._ticks_left - 1 if self._tokens else 0
+        if self._ticks_left:
+            self._context.wheel.add(1, self._tick)
 
     def _pause(self, pause_ms: int, obstacle: Obstacle) -> None:
         self._obstacle = obstacle
@@ -91,3 +120,13 @@ class TokenLease:
     def _resume(self) -> None:
         self._may_ask = True
         self._wake()
+
+
+def _harmless_delay_ms(rate: Rate) -> int:
+    """Return how late a token can be used without exceeding the rate, or meeting the next token. It takes half of the margin."""
+    return min(int(rate.period_ms * (MARGIN - 1) / 2), rate.interval_ms)
+
+
+def _delay_ms_max(rate: Rate) -> int:
+    """Return how late a slow node may still use a token."""
+    return max(ANSWER_MS_MAX, min(rate.interval_ms, TIMEOUT_MS), _harmless_delay_ms(rate))

@@ -303,6 +303,7 @@ def test_two_backends_have_their_own_topics(kafka, settings):
         ({"OPTIONS": {"ATTEMPTS": 2}}, "unknown key 'ATTEMPTS'; use attempts"),
         ({"OPTIONS": {"attempts": 0}}, "attempts is 0"),
         ({"OPTIONS": {"rate": "fast"}}, "rate"),
+        ({"OPTIONS": {"rate": "10/s", "burst": 6}}, "burst is 6"),
         ({"OPTIONS": {"outbox": True}}, "alias of a database"),
         ({"OPTIONS": {"queues": ["default"]}}, "must be a dict"),
         ({"OPTIONS": {"queues": {"mial": {}}}}, "unknown key 'mial'"),

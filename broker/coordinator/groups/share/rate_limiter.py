@@ -9,12 +9,9 @@ from collections import deque
 from math import ceil
 from typing import NamedTuple
 
+from broker.coordinator.groups.share.token_bucket import MARGIN, SAVED_MS, TokenBucket, refill_ms
 from chronik._jobs.limits import Rate
 
-MARGIN = 1.02
-"""A period counts as so much longer, because jobs need different times from their grant to their start."""
-SAVED_MS = 100
-"""Tokens are saved for so long, so that a late request loses none. A partition whose turn it is may be as late."""
 PAUSE_MS_MIN, PAUSE_MS_MAX = 20, 1_000
 """A partition without tokens pauses this long between its requests. So few requests carry a high rate, and a changed rate acts soon."""
 SLICES = 200
@@ -33,8 +30,7 @@ class RateLimiter:
 
     def __init__(self, inherited_ms: int | None) -> None:
         """Another coordinator may have made grants until `inherited_ms`. That is None for a new group, whose first job need not wait."""
-        self._tokens = 1.0 if inherited_ms is None else 0.0
-        self._counted_ms = None if inherited_ms is None else inherited_ms + SAVED_MS
+        self._bucket = TokenBucket(inherited_ms)
         self._askers: dict[bytes, None] = {}
         """These partitions have wanted more than they got. The one that has waited longest comes first."""
         self._passed_ms: int | None = None
@@ -46,7 +42,7 @@ class RateLimiter:
     def ask(self, partition_id: bytes, wanted: int, rate: Rate, now_ms: int) -> TokenGrant:
         self._advance(rate, now_ms)
         self._askers.setdefault(partition_id)
-        available = min(int(self._tokens), rate.jobs - self._recent_jobs)
+        available = min(int(self._bucket.tokens), rate.jobs - self._recent_jobs)
         if available > 0 and self._is_preceded(partition_id, available, now_ms):
             return TokenGrant(0, PAUSE_MS_MIN)
         jobs = 0
@@ -59,12 +55,7 @@ class RateLimiter:
         return TokenGrant(jobs, self._pause_ms(partition_id, rate))
 
     def _advance(self, rate: Rate, now_ms: int) -> None:
-        if self._counted_ms is None:
-            self._counted_ms = now_ms
-        if now_ms > self._counted_ms:
-            earned = (now_ms - self._counted_ms) / _interval_ms(rate)
-            self._tokens = min(self._tokens + earned, 1 + SAVED_MS / _interval_ms(rate))
-            self._counted_ms = now_ms
+        self._bucket.refill(rate, now_ms)
         while self._recent and self._recent[0][0] + MARGIN * rate.period_ms <= now_ms:
             self._recent_jobs -= self._recent.popleft()[1]
 
@@ -85,19 +76,16 @@ class RateLimiter:
     def _spend(self, partition_id: bytes, jobs: int, rate: Rate, now_ms: int) -> None:
         del self._askers[partition_id]
         self._passed_ms = None
-        self._tokens -= jobs
+        slice_ms = min(rate.period_ms // SLICES, PAUSE_MS_MAX)
+        self._bucket.spend(jobs, now_ms, slice_ms)
         self._recent_jobs += jobs
         if self._recent and now_ms <= self._recent[-1][0]:
             until_ms, earlier = self._recent.pop()
             self._recent.append((until_ms, earlier + jobs))
         else:
-            self._recent.append((now_ms + min(rate.period_ms // SLICES, PAUSE_MS_MAX), jobs))
+            self._recent.append((now_ms + slice_ms, jobs))
 
     def _pause_ms(self, partition_id: bytes, rate: Rate) -> int:
         """Return the time until there are tokens for this partition, and for those before it."""
-        missing = self._place_of(partition_id) + 1 - self._tokens
-        return min(max(ceil(missing * _interval_ms(rate)), PAUSE_MS_MIN), PAUSE_MS_MAX)
-
-
-def _interval_ms(rate: Rate) -> float:
-    return MARGIN * rate.period_ms / rate.jobs
+        missing = self._place_of(partition_id) + 1 - self._bucket.tokens
+        return min(max(ceil(missing * refill_ms(rate)), PAUSE_MS_MIN), PAUSE_MS_MAX)
