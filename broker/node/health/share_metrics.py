@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from broker.metrics import COUNTER, GAUGE, Family, Sample, gauge
 from broker.node.parts.consumer_lag import GroupLag
@@ -47,6 +47,12 @@ def share_metrics(shares: ShareService) -> Iterator[Family]:
     )
     samples = tuple(Sample({"group": group, "topic": topic, "outcome": outcome}, count) for (group, topic, outcome), count in failed.items())
     yield Family("chronik_share_failed_records", GAUGE, "Records that are dead or lost, since the group began or was reset.", samples)
+
+
+def runnable_metric(by_group: Mapping[str, Mapping[str, int]]) -> Family:
+    """Of the groups that this node coordinates, from the counts of their topics."""
+    samples = tuple(Sample({"group": group, "topic": topic}, count) for group, topics in by_group.items() for topic, count in topics.items())
+    return Family("chronik_share_runnable_records", GAUGE, "Jobs that are with a member, or that a further one could begin. Scale by it.", samples)
 
 
 def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:

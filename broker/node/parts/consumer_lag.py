@@ -27,6 +27,7 @@ from broker.shares.base.problems import GroupProblem
 from broker.shares.base.topics import takes_letters
 from broker.shares.delivery.counts import JobCounts
 from broker.shares.reports.position import Position
+from broker.shares.reports.runnable import runnable_jobs
 from broker.shares.reports.status import status_of
 from broker.shares.reports.trend import Point, Trend
 from broker.shares.reports.unread import topics_by_named_group, topics_of, with_unread
@@ -132,6 +133,8 @@ class ConsumerLag:
         self._next_ms = 0
         self._refreshing = OneAtATime(tasks.spawn)
         self.groups: Mapping[str, GroupLag] = {}
+        self.runnable: dict[str, Mapping[str, int]] = {}
+        """This has `runnable_jobs` by share group and topic."""
         self.group_counts: Counter[tuple[str, str]] = Counter()
         self.member_counts: Counter[tuple[str, str]] = Counter()
 
@@ -177,6 +180,7 @@ class ConsumerLag:
                 groups[name] = None
         groups |= {one.group_id: one for machine in machines for one in machine.managed.groups.values() if isinstance(one, ShareGroup)}
         self._trends = {name: self._trends.get(name) or Trend() for name in groups}
+        self.runnable = {name: jobs for name, jobs in self.runnable.items() if name in groups}
         return {name: await self._share_group(shares, name, group, topics_of(group, named.get(name, ()))) for name, group in groups.items()}
 
     async def _share_group(self, shares: ShareService, name: str, group: ShareGroup | None, topics: Sequence[TopicImage]) -> GroupLag:
@@ -190,6 +194,7 @@ class ConsumerLag:
         partitions, worst = [], LagStatus.OK
         waiting: Counter[tuple[str, str]] = Counter()
         oldest: dict[tuple[str, str], tuple[int, int]] = {}
+        by_topic: dict[str, list[Position]] = {}
         for partition_id, position in positions.items():
             topic, index = places[partition_id]
             status, reason, records = status_of(position, group, topic, topic.name in paused)
@@ -203,6 +208,9 @@ class ConsumerLag:
                 age_ms = max(position.overdue_ms, age_ms or 0) or age_ms
                 offsets = position.start_offset, position.end_offset, position.lag
                 partitions.append(PartitionLag(topic.name, index, *offsets, age_ms, status.name.lower(), position.jobs))
+                by_topic.setdefault(topic.name, []).append(position)
+        limits = shares.context.settings(name).limits
+        self.runnable[name] = {topic: runnable_jobs(own, limits.of(topic).rate, topic in paused) for topic, own in by_topic.items()}
         summary = _summary(name, "Empty" if group is None else group.state_name(), worst, partitions)
         reasons = tuple(Waiting(*key, records, *oldest.get(key, (-1, -1))) for key, records in sorted(waiting.items()))
         summary = await self._with_letters(shares, msgspec.structs.replace(summary, waiting=reasons, paused_topics=paused))

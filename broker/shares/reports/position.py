@@ -46,6 +46,8 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """A key queue has stood still for long."""
     key_obstacle: str = ""
     """The jobs behind their key wait for this `Obstacle`."""
+    beyond_slots: int = 0
+    """So many due jobs could not begin now, because earlier ones would take the free slots of their keys."""
 
 
 def position_of(queue: Queue) -> Position:
@@ -79,7 +81,15 @@ def position_of(queue: Queue) -> Position:
         problems=context.problems.of(queue.group, context.image().topics_by_id, now_ms),
         has_blocked_key=blocked_ms > stalled_ms + queue.call_timeout_ms,
         key_obstacle="" if queue.scheduler.rule is None else queue.scheduler.rule.obstacle,
+        beyond_slots=_beyond_slots(queue, jobs, settings.locks_max),
     )
+
+
+def _beyond_slots(queue: Queue, jobs: JobCounts, locks_max: int) -> int:
+    """The limit of locks bounds the work of counting. No more jobs could begin anyway."""
+    key_queues = queue.scheduler.key_queues
+    with_free_slot = min(key_queues.waiting - jobs.behind_key, jobs.due)
+    return max(with_free_slot - key_queues.offered(locks_max), 0)
 
 
 def unread_position(queues: PartitionQueues, group: str) -> Position:
