@@ -72,6 +72,7 @@ def change_settings(
     session: Session, client: Client, kind: str, name: str, new: Mapping[str, str], unset: Sequence[str], yes: bool
 ) -> dict[str, Any]:
     """Change settings after a warning of the jobs that this may drop. Returns the JSON field with their counts."""
+    from chronik._jobs.client.idle_limits import idle_limits_after
     from chronik._jobs.client.setting_losses import setting_losses
     from chronik._kafka.client.administration import topics
 
@@ -80,6 +81,8 @@ def change_settings(
         topics.change_settings(client, kind, name, new, unset, validate_only=True)  # a change that is refused drops nothing
     field = confirm_losses(session, losses, f"Change the settings of {kind} {name}?", yes, always_asks=False)
     topics.change_settings(client, kind, name, new, unset)
+    for text in idle_limits_after(client, kind, name, new):
+        warn(text)
     return field
 
 

@@ -86,7 +86,7 @@ def describe(session: Session, name: Name) -> Answer:
     if row["type"] == "share":
         row["waiting"] = watched.get("waiting", []) if watched is not None else None
         row |= {field: (watched or {}).get(field) for field in ("open_letters", "paused_topics", "failing_topics", "problems")}
-        text += waiting_lines(watched or {})
+        text += [*waiting_lines(watched or {}), *_idle_limit_lines(session, row)]
     if row["partitions"]:
         columns = {field: heading for field, heading in PARTITIONS.items() if watched is not None or field not in ("behind", "status")}
         text += ["", *table([{**one, "behind": duration(one["lag_ms"])} for one in row["partitions"]], columns)]
@@ -96,6 +96,20 @@ def describe(session: Session, name: Name) -> Answer:
         tasks = [{**one, "active": " ".join(one["active_tasks"]), "standby": " ".join(one["standby_tasks"])} for one in row["members"]]
         text += ["", *table(tasks, TASKS)]
     return Answer(row, text)
+
+
+def _idle_limit_lines(session: Session, row: dict[str, Any]) -> list[str]:
+    """Also adds `idle_limits` to the row: None if they are unknown, as to a user who may not see the group's settings."""
+    from chronik._jobs.client.idle_limits import idle_limits
+    from chronik._kafka.client.errors import ClientError
+
+    with session.kafka() as client:
+        try:
+            lines = row["idle_limits"] = idle_limits(client, row)
+        except ClientError as error:
+            row["idle_limits"] = None
+            return [f"Its limits are unknown: {error}"]
+    return lines
 
 
 def _exception_lines(session: Session, name: str, row: dict[str, Any]) -> list[str]:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from argparse import Namespace
 
+from chronik._jobs.client.idle_limits import idle_limits_after
 from chronik._jobs.client.setting_losses import setting_losses
 from chronik._kafka.client.administration import topics, users
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.security.credentials import ITERATIONS, SHA_256, SHA_512
+from cli.ctl.exits import warn
 from cli.standins.options import Options, connect, pairs, warn_of
 
 _KINDS = {"topics": "topic", "brokers": "broker", "groups": "group", "users": "user"}
@@ -46,6 +48,8 @@ def run(name: str, arguments: list[str]) -> None:
             losses = setting_losses(client, kind, entity, {**new, **dict.fromkeys(unset)})
             topics.change_settings(client, kind, entity, new, unset)
             warn_of(losses)
+            for text in idle_limits_after(client, kind, entity, new):
+                warn(text)
         print(f"Completed updating config for {kind} {entity}.")
 
 
