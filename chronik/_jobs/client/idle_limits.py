@@ -21,7 +21,7 @@ _LIMITS = (RATE, KEY_CONCURRENCY, KEY_LATEST)
 
 def idle_limits_after(client: Client, kind: str, name: str, changed: Collection[str]) -> list[str]:
     """Return the warnings for a change of settings that was just made. Settings other than a group's limits cost no request."""
-    limits = [setting for setting in changed if setting in (*_LIMITS, KEY_ORDER)]
+    limits = [setting for setting in changed if setting in _LIMITS]
     if kind != "group" or not limits:
         return []
     try:

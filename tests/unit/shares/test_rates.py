@@ -114,6 +114,7 @@ def test_a_burst_begins_at_once_and_comes_back_in_a_quiet_time_but_not_with_a_re
     assert get(member, **LONG) == [11]
 
 
+@pytest.mark.slow
 def test_partitions_share_a_burst_and_keep_the_rate_when_their_nodes_restart():
     bench = Bench({RATE: "20/4s/burst10"}, partitions=3, nodes=3)
     for index in range(3):
