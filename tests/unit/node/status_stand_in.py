@@ -136,6 +136,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     watch = SimpleNamespace(groups={"billing": GroupLag("billing", "Stable", "stalled", 8, 1500, tuple(lags))})
     jobs = (PartitionLag("jobs", 0, 0, 5, 5, 0, "stopped", JobCounts(due=2, delayed=3)),)
     watch.groups["mail"] = GroupLag("mail", "Empty", "stopped", 5, 0, jobs, (Waiting("jobs", "no_members", 2),))
+    watch.runnable = {"workers": {"orders": 1}}
     watch.group_counts, watch.member_counts = {("consumer", "Stable"): 1}, {("consumer", "Stable"): 3}
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
     cleaning = SimpleNamespace(topics={"orders": Compacted(3, 1, 800, 1.5, 6_000)})

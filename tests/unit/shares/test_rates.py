@@ -139,14 +139,14 @@ def test_partitions_share_a_burst_and_keep_the_rate_when_their_nodes_restart():
 
 
 @pytest.mark.parametrize("keys", [{}, {KEY_CONCURRENCY: "5"}])
-@pytest.mark.parametrize("text", ["1000/d", "2/s"])
-def test_a_starved_node_uses_its_tokens(text, keys):
+@pytest.mark.parametrize(("text", "jobs"), [("1000/d", 1), ("2/s", 10)])
+def test_a_starved_node_uses_its_tokens(text, jobs, keys):
     bench = Bench({RATE: text} | keys)
     member = bench.join()
     assert get(member) == []
-    send(bench, "ab")
+    send(bench, "ab" * 5)
     bench.process.clock.turn_us = 250_000
-    assert [offset for _ in range(4) for offset in get(member, max_wait_ms=500)][:1] == [0]
+    assert sum(len(get(member, max_wait_ms=500)) for _ in range(10)) == jobs
 
 
 @pytest.mark.parametrize(
