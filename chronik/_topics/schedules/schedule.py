@@ -69,6 +69,10 @@ class Schedule:
     def has_ended(self) -> bool:
         return self.is_stopped or self.crash is not None
 
+    @property
+    def has_joined(self) -> bool:
+        return self._members_read_s is not None
+
     def take_turn(self, client: Client) -> float:
         """Make at most one change, and return the pause before the next turn."""
         self.is_waiting = False
@@ -132,7 +136,7 @@ class Schedule:
         if self._members_read_s is None or began_s - self._members_read_s >= MEMBERS_S:
             self._read_members(client)
         pause_s = self.pause_s(look.now_ms) - (monotonic() - began_s)
-        self.is_waiting = self._members_read_s is not None
+        self.is_waiting = self.has_joined
         return pause_s if self.is_waiting else min(pause_s, self._joining.fail(None, began_s))
 
     def _read_members(self, client: Client) -> list[str]:

@@ -27,8 +27,8 @@ log = logging.getLogger("chronik")
 
 LOOK_S = 5.0
 """A change of a schedule, or of its leader's clock, is noticed within this time."""
-TURNS_AT_ONCE = 4
-"""Each pool runs so many, besides those that hang."""
+TURNS_AT_ONCE = 2
+"""Each pool runs so many, besides those that hang. More would flood a slow broker, whose turns all seem to hang."""
 NEAR_S = 60.0
 """While no turn is so near, only the surveys keep their connections."""
 
@@ -121,7 +121,7 @@ class Ticker:
         """A check that is still queued gives way to the tick."""
         schedule = entry.schedule
         if entry.turn is None or (entry.is_check and entry.turn.cancel()):
-            is_healthy = schedule.look is not None and schedule.errors.error is None
+            is_healthy = schedule.has_joined and schedule.errors.error is None
             entry.turn = self._submit(self._tick_pool if is_healthy else self._check_pool, schedule.take_turn)
             entry.is_check = False
 
