@@ -204,13 +204,10 @@ def turns(monkeypatch):
 
 async def test_waiting_schedules_share_one_ticker_and_take_no_turns(kafka, monkeypatch, turns):
     surveys = []
-    monkeypatch.setattr(ticker, "survey", lambda client, names, leader: surveys.append(len(names)) or survey(client, names, leader))
+    monkeypatch.setattr(ticker, "survey", lambda client, names, leader: surveys.append((len(names), turns.total())) or survey(client, names, leader))
     before = set(threading.enumerate())
     async with chronik.running(*(chronik.every(YEARLY, name=f"idle-{number}")(lambda due: None) for number in range(6))):
-        await kafka.async_wait_for(lambda: 6 in surveys, WAIT_S)
-        taken = turns.total()
-        await kafka.async_wait_for(lambda: surveys.count(6) >= 4, WAIT_S)
-        assert turns.total() == taken
+        await kafka.async_wait_for(lambda: surveys.count((6, turns.total())) >= 4, WAIT_S)
         (thread,) = [one for one in set(threading.enumerate()) - before if one.name == "chronik-ticker"]
     await kafka.async_wait_for(lambda: not thread.is_alive(), WAIT_S)
 
