@@ -1,7 +1,8 @@
 """ShareFetch (key 78), versions 1-2: acknowledge records of a share group, then lock and return the next ones.
 
 v2 exact record limit (KIP-1206), renewal of locks (KIP-1222). Records are locked in the turn in which the response is sent, so a request that waits
-holds none. `batch_size` is ignored: locks are divided wherever acknowledgements need it.
+holds none. `batch_size` is ignored: locks are divided wherever acknowledgements need it. With our own field `idle_wait_ms`, a request whose queues
+have no unfinished job waits so much longer, or until the next request of its session.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ from chronik._kafka.protocol._generated.share_fetch import (
     ShareFetchRequest,
     ShareFetchResponse,
 )
+from chronik._kafka.security.acls import Operation, Resource
 from chronik._kafka.sharing import CLOSE, OPEN, PREFETCH, RECORD_LIMIT, CallRules
 from wal.entry import GroupId
 
@@ -97,6 +99,11 @@ class _PendingFetch:
         self._expired = body.max_wait_ms <= 0
         self._scheduled = False
         self._timer: Slot | None = None
+        self._epoch = session.epoch
+        self._may_idle = body.idle_wait_ms > 0
+        """It does so at most once."""
+        self._is_idle = False
+        """It waits for `idle_wait_ms`. Only empty queues allow that, because some obstacles end without waking a fetch, such as a pause."""
 
     def start(self) -> None:
         services, request, demand = self._share.services, self._share.request, self._demand
@@ -120,6 +127,7 @@ class _PendingFetch:
         self._scheduled = False
         if share.session.ended or budget.is_nearly_used_up_without(share.shares.context.windows):
             self._due.clear()
+            self._may_idle = False  # these partitions would not wake it
         elif budget.short:
             demand.size_bytes = min(demand.size_bytes, SHORT_BYTES)
         now_ns = share.request.route.now_ns
@@ -179,6 +187,10 @@ class _PendingFetch:
             queues.partition.remove_waiter(wake)
 
     def _wake(self, partition_id: GroupId) -> None:
+        if self._is_idle:
+            self._stop_idling()
+            if not self._may_read_group():
+                self._expire()
         if not self._expired:
             self._due[partition_id] = None
             if partition_id in self._loading:  # use what was read before reading more
@@ -187,8 +199,43 @@ class _PendingFetch:
             self._schedule()
 
     def _expire(self) -> None:
+        if self._may_idle and self._has_nothing_to_do():
+            self._begin_idling()
+            return
+        if self._is_idle:
+            self._stop_idling()
         self._expired = True
         self._schedule()
+
+    def _has_nothing_to_do(self) -> bool:
+        session = self._share.session
+        is_last_request = session.epoch == self._epoch and not session.ended
+        if self._due or not is_last_request or not self._share.shares.sessions.allows_idle_waits:
+            return False
+        queues = (one.queues.get(session.group) for one, _ in self._waiting.values())
+        return all(queue is not None and queue.open and not queue.jobs().unfinished for queue in queues)
+
+    def _begin_idling(self) -> None:
+        self._may_idle = False
+        self._is_idle = True
+        self._share.session.on_change = self._expire
+        self._timer = self._share.services.wheel.add(self._body.idle_wait_ms, self._expire)
+
+    def _stop_idling(self) -> None:
+        """The next look begins an ordinary wait."""
+        self._is_idle = False
+        self._share.session.on_change = None
+        self._stop_timer()
+
+    def _may_read_group(self) -> bool:
+        """The client may have lost this right while the request was idle."""
+        rights = self._share.services.authorizer.rights(self._share.request.connection)
+        return rights is None or rights.may(Operation.READ, Resource.GROUP, self._share.session.group)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.pop(self._expire, None)
+            self._timer = None
 
     def _schedule(self) -> None:
         if not self._scheduled:
@@ -197,8 +244,9 @@ class _PendingFetch:
 
     def _release(self) -> None:
         self._share.request.on_end = None
-        if self._timer is not None:
-            self._timer.pop(self._expire, None)
+        if self._is_idle:
+            self._stop_idling()
+        self._stop_timer()
         for partition_id in list(self._waiting):
             self._stop_waiting(partition_id)
 

@@ -134,6 +134,7 @@ class ClientSide:
     async def stop(self, grace_ms: int) -> None:
         self.ports.stop()
         self._authentication.stop()
+        self.services.broker.shares.sessions.end_idle_waits()
         await self.listener.stop(grace_ms)
         await self.dispatcher.stop()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from broker.coordinator.groups.share.member import check_ids
 from broker.network.request import ClientConnection
@@ -35,6 +35,7 @@ class Session:
         "group",
         "holding",
         "member",
+        "on_change",
         "partitions",
         "prefetches",
         "unfinished",
@@ -58,7 +59,13 @@ class Session:
         """The member may have locks in these partitions."""
         self.unfinished: GroupId | None = None
         """The last records came from a large batch of this partition, which has more."""
+        self.on_change: Callable[[], None] | None = None
+        """The next request of the session calls it, and so does its end."""
         self._in_turn_at_ms = 0
+
+    def note_change(self) -> None:
+        if self.on_change is not None:
+            self.on_change()
 
     def take_first(self, now_ms: int) -> GroupId | None:
         """Return the partition where a new fetch begins out of turn, if there is one."""
@@ -77,9 +84,16 @@ class Sessions:
         self._sessions: dict[tuple[str, str], Session] = {}
         self._partition_count = 0
         self._watching = False
+        self.allows_idle_waits = True
 
     def __len__(self) -> int:
         return len(self._sessions)
+
+    def end_idle_waits(self) -> None:
+        """Call it when the node stops, which waits for all responses."""
+        self.allows_idle_waits = False
+        for session in self._sessions.values():
+            session.note_change()
 
     def open(self, group: str, member: str, connection: ClientConnection) -> Session:
         """Open a session. On the same connection, or for a worker that prefetches, it keeps the locks of the one that it replaces. Raises
@@ -107,6 +121,7 @@ class Sessions:
         if epoch not in (session.epoch, CLOSE):
             raise KafkaError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, f"The share session expects epoch {session.epoch}; open a new one.")
         session.epoch = session.epoch % EPOCH_MAX + 1
+        session.note_change()
         if session.connection.closed:
             session.connection = connection
             session.away_ms = 0
@@ -127,6 +142,7 @@ class Sessions:
     def end(self, session: Session) -> None:
         if not session.ended:
             session.ended = True
+            session.note_change()
             del self._sessions[session.group, session.member]
             self._partition_count -= len(session.partitions)
             for partition_id in session.holding:

@@ -33,7 +33,8 @@ class Scene:
         self.holdings = Holdings()
         self.holdings.prefetch = PREFETCH
         self.holdings.topics = frozenset(["jobs"])
-        self._channel = SimpleNamespace(is_ready=True, error=None, responses=deque(), send=self._send)
+        connection = SimpleNamespace(is_silent=False, idle_wait_s_max=inf, silence_s=lambda _: 0.0)
+        self._channel = SimpleNamespace(is_ready=True, error=None, responses=deque(), send=self._send, connection=connection)
         membership = Mock(changes=0, due_s=inf, leaders={SOURCE: SimpleNamespace(node=1)}, readable={SOURCE.topic_id}, replaced=set())
         monkeypatch.setattr(share_pump, "ShareMembership", lambda *_: membership)
         for module in (share_pump, share_session):

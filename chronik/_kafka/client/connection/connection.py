@@ -6,6 +6,7 @@ import selectors
 import socket
 import ssl
 from collections.abc import Mapping
+from math import inf
 from typing import Self
 
 from chronik._base.address import join_address
@@ -81,7 +82,11 @@ class Connection:
     @property
     def renews_login(self) -> bool:
         """Whether `start` is about to log in again. It can do that only when all responses have arrived."""
-        return self._login is not None and monotonic() >= self._session.renew_at_s
+        return monotonic() >= self.renews_login_at_s
+
+    @property
+    def renews_login_at_s(self) -> float:
+        return inf if self._login is None else self._session.renew_at_s
 
     def ask(self, request: Message, response: type[Response], last: int = 32767) -> Response:
         """Send `request` in the newest version that both sides know, at most `last`."""

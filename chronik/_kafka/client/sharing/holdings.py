@@ -174,6 +174,10 @@ class Holdings:
         """From then on, a fetch does not wait for further acknowledgements."""
         return 2 * self.room >= self.prefetch
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._locked
+
     def sources(self) -> set[TopicIdPartition]:
         return {source for source, _ in self._locked}
 

@@ -154,8 +154,8 @@ class ShareLoop:
     def _turn(self, shared: Shared, selector: selectors.BaseSelector) -> None:
         """Wait for a response, a wakeup or a time, and then step those whom it concerns."""
         now_s = monotonic()
-        due_s = min([0.0 if registration.is_woken else registration.due_s for registration in self.registrations])
-        due_s = min(due_s, shared.metadata_pool.step(now_s), shared.heartbeat_pool.step(now_s))
+        due_s = min(shared.channels.watch(now_s), shared.metadata_pool.step(now_s), shared.heartbeat_pool.step(now_s))
+        due_s = min(due_s, *[0.0 if registration.is_woken else registration.due_s for registration in self.registrations])
         for key, _ in selector.select(max(due_s - monotonic(), 0)):
             key.data()
         shared.channels.step()

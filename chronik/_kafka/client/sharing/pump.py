@@ -13,7 +13,7 @@ from math import inf
 from chronik._clock import monotonic
 from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableError
 from chronik._kafka.client.retries import Backoff
-from chronik._kafka.client.sharing.channels import Channel
+from chronik._kafka.client.sharing.channels import DOUBT_S, Channel
 from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.client.sharing.loop import Registration, Shared
 from chronik._kafka.client.sharing.membership import Prepare, ShareMembership
@@ -23,8 +23,8 @@ from chronik._kafka.sharing import RECLAIM_MS, Verdict
 
 RENEW_S = RECLAIM_MS / 4000
 """Locks are renewed far more often than they expire: a renewal also finds out that the leader has changed, in time to reclaim them."""
-DOUBT_S, SILENCE_S = 1.5, 30.0
-"""Without a response for so long, the member looks for another leader, and then gives the connection up."""
+SILENCE_S = 30.0
+"""Without a response for so long, the member gives the connection up."""
 
 
 class _Link:
@@ -38,6 +38,12 @@ class _Link:
         """The leader has these partitions of interest."""
         self.fetched: frozenset[TopicIdPartition] = frozenset()
         """These of them are subscribed."""
+
+    @property
+    def is_resting(self) -> bool:
+        """It only waits for a job, and its connection watches the leader."""
+        is_watched = self.channel is not None and not self.channel.connection.is_silent
+        return is_watched and self.session is not None and self.session.is_resting
 
 
 class SharePump:
@@ -76,6 +82,8 @@ class SharePump:
         self._renew_at_s = 0.0
         self._knows_begin = True
         self._is_leaving = False
+        self._is_resting = False
+        """The last step has left it without a lock to renew and without a leader to watch."""
 
     def step(self, now_s: float) -> float | None:
         """Take the responses, and send what is due. Returns when to step again, or None when the member has left."""
@@ -90,12 +98,16 @@ class SharePump:
             self._drop_links(self._links.keys())
             return None if self._membership.leave() else now_s + RENEW_S
         topics = self._holdings.topics
-        self._membership.step(topics, now_s)
-        if now_s >= self._renew_at_s:
+        if self._is_resting:
+            self._renew_at_s = now_s + RENEW_S  # any lock is new
+            self._check_silence(now_s)
+        elif now_s >= self._renew_at_s:
             self._renew(now_s)
+            self._check_silence(now_s)
+        self._membership.step(topics, now_s)
         if self._planned != (self._membership.changes, topics):
             self._plan(topics, now_s)
-        wake_at_s = self._renew_at_s
+        wake_at_s = inf
         for node, link in self._links.items():
             try:
                 due_s = self._serve(node, link, now_s)
@@ -103,7 +115,13 @@ class SharePump:
                 self._fail(link, error)
                 due_s = link.backoff.retry_at_s
             wake_at_s = min(wake_at_s, due_s)
-        return min(wake_at_s, self._membership.due_s)
+        self._is_resting = self._may_rest()
+        return min(wake_at_s, self._membership.due_s, inf if self._is_resting else self._renew_at_s)
+
+    def _may_rest(self) -> bool:
+        if not self._holdings.is_empty or self._membership.replaced:
+            return False
+        return bool(self._links) and all(link.is_resting for link in self._links.values())
 
     def close(self) -> None:
         self._drop_links(self._links.keys())
@@ -118,11 +136,16 @@ class SharePump:
             self._holdings.renew(now_s)
         if self._holdings.is_owner_away:
             self._on_jobs()
+
+    def _check_silence(self, now_s: float) -> None:
         for link in self._links.values():
-            silence_s = 0.0 if link.session is None else link.session.silence_s(now_s)
-            if link.channel is not None and silence_s > SILENCE_S:
-                link.channel.connection.fail(UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
-            elif silence_s > DOUBT_S:
+            if link.channel is None or link.session is None:
+                continue
+            connection = link.channel.connection
+            silence_s = max(link.session.silence_s(now_s), connection.silence_s(now_s))
+            if silence_s > SILENCE_S:
+                connection.fail(UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
+            elif silence_s > DOUBT_S or connection.is_silent:
                 self._membership.refresh_leaders()
 
     def _plan(self, topics: frozenset[str], now_s: float) -> None:
@@ -188,6 +211,8 @@ class SharePump:
             link.session = ShareSession(link.channel, self._group, self._member, self._holdings.calls)
             with self._lock:
                 self._holdings.repeat_all(link.sources, now_s)
+        if link.session.is_resting:
+            link.session.maybe_end_rest(link.fetched, self._holdings.room)
         due_s = self._send_due(link, link.session, now_s)
         fetch_at_s = link.session.fetch_at_s
         return min(due_s, fetch_at_s) if now_s < fetch_at_s else due_s
@@ -224,7 +249,7 @@ class SharePump:
             session.acknowledge(together)
             together = []
         if asked:
-            session.fetch(link.fetched, asked, together)
+            session.fetch(link.fetched, asked, together, may_rest=session.is_idle and self._holdings.is_empty)
 
     def _verdict(self, job: Job) -> Verdict:
         return Verdict.RENEW if job.verdict == Verdict.BEGIN and not self._knows_begin else job.verdict

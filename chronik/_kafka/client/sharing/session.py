@@ -14,6 +14,8 @@ from chronik._kafka.records.reader import Record, RecordError, read_batches
 from chronik._kafka.sharing import CLOSE, EPOCH_MAX, OPEN, PREFETCH, CallRules, Verdict
 
 WAIT_MS = 500
+IDLE_WAIT_S = 30.0
+"""An idle member lets a leader keep its fetch so much longer, while the queues are empty. Brokers before 0.7.0 ignore that."""
 RESPONSE_BYTES = 4 << 20
 QUIET_S = 0.005
 HEAD_START_S = 0.002
@@ -42,6 +44,7 @@ class _Sent(NamedTuple):
     acks: dict[TopicIdPartition, list[Acknowledgement]]
     asked: int
     at_s: float
+    idle_wait_s: float = 0.0
 
 
 class ShareSession:
@@ -53,8 +56,11 @@ class ShareSession:
         """A request for records is on its way."""
         self.is_idle = False
         """The last one has brought none."""
+        self.is_resting = False
+        """The one on its way may wait for `IDLE_WAIT_S`."""
         self.fetch_at_s = 0.0
         """The next one should go at this time. It is 0 if there is no head start to wait for."""
+        self._asked = 0
         self._group = group
         self._member = member
         self._calls = calls
@@ -65,12 +71,12 @@ class ShareSession:
         self.fetch(frozenset(), 0, [])  # the request that opens a session may not acknowledge
 
     def silence_s(self, now_s: float) -> float:
-        """Return for how long the oldest request has had no response."""
-        return now_s - next(iter(self._sent.values())).at_s if self._sent else 0.0
+        """Return for how long a request has had no response, beyond its idle wait."""
+        return max([0.0, *(now_s - one.at_s - one.idle_wait_s for one in self._sent.values())])
 
     # Requests
 
-    def fetch(self, sources: frozenset[TopicIdPartition], records: int, acks: Sequence[Acknowledgement]) -> None:
+    def fetch(self, sources: frozenset[TopicIdPartition], records: int, acks: Sequence[Acknowledgement], may_rest: bool = False) -> None:
         """Ask for records of `sources`. `acks` may have only final verdicts, and only for `sources`."""
         by_source = _by_source(acks)
         added: dict[TopicIdPartition, list[Acknowledgement]] = {source: [] for source in sources - self._fetched}
@@ -89,9 +95,19 @@ class ShareSession:
         request.call_timeout_ms = self._calls.timeout_ms
         request.topics = topics
         request.forgotten_topics_data = forgotten
+        idle_wait_s = min(IDLE_WAIT_S, self._channel.connection.idle_wait_s_max) if may_rest else 0.0
+        request.idle_wait_ms = int(1000 * idle_wait_s)
         self.is_fetching = records > 0
+        self.is_resting = idle_wait_s > 0
         self.fetch_at_s = 0.0
-        self._start(request, _Sent(share_fetch.ShareFetchResponse, by_source, records, monotonic()))
+        self._asked = records
+        self._start(request, _Sent(share_fetch.ShareFetchResponse, by_source, records, monotonic(), idle_wait_s))
+
+    def maybe_end_rest(self, sources: frozenset[TopicIdPartition], room: int) -> None:
+        """End a long wait for other partitions than `sources`, or for more than `room` records. Any request of the session does that."""
+        if self.is_resting and (sources != self._fetched or room < self._asked):
+            self.is_resting = False
+            self.acknowledge([])
 
     def acknowledge(self, acks: Sequence[Acknowledgement]) -> None:
         by_source = _by_source(acks)
@@ -133,6 +149,7 @@ class ShareSession:
         if sent.asked:
             self._unpack(results, answer)
             self.is_fetching = False
+            self.is_resting = False
             self.is_idle = not answer.jobs
             self._plan_fetch(sent, len(answer.jobs))
         return answer

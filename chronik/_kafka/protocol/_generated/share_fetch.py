@@ -110,7 +110,7 @@ class ForgottenTopic(Structure):
 
 
 class ShareFetchRequest(Message):
-    __slots__ = ("group_id", "member_id", "share_session_epoch", "max_wait_ms", "min_bytes", "max_bytes", "max_records", "batch_size", "share_acquire_mode", "is_renew_ack", "topics", "forgotten_topics_data", "counts_calls", "call_timeout_ms")
+    __slots__ = ("group_id", "member_id", "share_session_epoch", "max_wait_ms", "min_bytes", "max_bytes", "max_records", "batch_size", "share_acquire_mode", "is_renew_ack", "topics", "forgotten_topics_data", "counts_calls", "call_timeout_ms", "idle_wait_ms")
 
     api_key = 78
     min_version = 1
@@ -131,6 +131,7 @@ class ShareFetchRequest(Message):
     forgotten_topics_data: list[ForgottenTopic]
     counts_calls: bool
     call_timeout_ms: int
+    idle_wait_ms: int
 
     def __init__(
         self,
@@ -149,6 +150,7 @@ class ShareFetchRequest(Message):
         forgotten_topics_data: list[ForgottenTopic] = UNSET,
         counts_calls: bool = False,
         call_timeout_ms: int = 0,
+        idle_wait_ms: int = 0,
     ) -> None:
         self.group_id = group_id
         self.member_id = member_id
@@ -164,6 +166,7 @@ class ShareFetchRequest(Message):
         self.forgotten_topics_data = [] if forgotten_topics_data is UNSET else forgotten_topics_data
         self.counts_calls = counts_calls
         self.call_timeout_ms = call_timeout_ms
+        self.idle_wait_ms = idle_wait_ms
 
 
 class LeaderIdAndEpoch(Structure):
@@ -513,6 +516,7 @@ def _decode_share_fetch_request_v1(buffer, position, size):
     position += 1
     counts_calls = False
     call_timeout_ms = 0
+    idle_wait_ms = 0
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -534,6 +538,11 @@ def _decode_share_fetch_request_v1(buffer, position, size):
                 position += 8
                 if position != _tag_end:
                     raise bad_tag("ShareFetchRequest.call_timeout_ms", position, _tag_end)
+            elif _tag == 10002:
+                idle_wait_ms = _S_i.unpack_from(buffer, position)[0]
+                position += 4
+                if position != _tag_end:
+                    raise bad_tag("ShareFetchRequest.idle_wait_ms", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ShareFetchRequest)
@@ -551,6 +560,7 @@ def _decode_share_fetch_request_v1(buffer, position, size):
     item.forgotten_topics_data = forgotten_topics_data
     item.counts_calls = counts_calls
     item.call_timeout_ms = call_timeout_ms
+    item.idle_wait_ms = idle_wait_ms
     return item, position
 
 
@@ -679,7 +689,7 @@ def _encode_share_fetch_request_v1(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_forgotten_topic_list_v1(out, _items)
-    if item.counts_calls or item.call_timeout_ms != 0:
+    if item.counts_calls or item.call_timeout_ms != 0 or item.idle_wait_ms != 0:
         _count = 0
         _section = bytearray()
         if item.counts_calls:
@@ -692,6 +702,11 @@ def _encode_share_fetch_request_v1(out, item):
             _body = bytearray()
             _body += _S_q.pack(item.call_timeout_ms)
             write_tag(_section, 10001, _body)
+        if item.idle_wait_ms != 0:
+            _count += 1
+            _body = bytearray()
+            _body += _S_i.pack(item.idle_wait_ms)
+            write_tag(_section, 10002, _body)
         write_uvarint(out, _count)
         out += _section
     else:
@@ -749,6 +764,7 @@ def _decode_share_fetch_request_v2(buffer, position, size):
     position += 1
     counts_calls = False
     call_timeout_ms = 0
+    idle_wait_ms = 0
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -770,6 +786,11 @@ def _decode_share_fetch_request_v2(buffer, position, size):
                 position += 8
                 if position != _tag_end:
                     raise bad_tag("ShareFetchRequest.call_timeout_ms", position, _tag_end)
+            elif _tag == 10002:
+                idle_wait_ms = _S_i.unpack_from(buffer, position)[0]
+                position += 4
+                if position != _tag_end:
+                    raise bad_tag("ShareFetchRequest.idle_wait_ms", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ShareFetchRequest)
@@ -787,6 +808,7 @@ def _decode_share_fetch_request_v2(buffer, position, size):
     item.forgotten_topics_data = forgotten_topics_data
     item.counts_calls = counts_calls
     item.call_timeout_ms = call_timeout_ms
+    item.idle_wait_ms = idle_wait_ms
     return item, position
 
 
@@ -832,7 +854,7 @@ def _encode_share_fetch_request_v2(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_forgotten_topic_list_v1(out, _items)
-    if item.counts_calls or item.call_timeout_ms != 0:
+    if item.counts_calls or item.call_timeout_ms != 0 or item.idle_wait_ms != 0:
         _count = 0
         _section = bytearray()
         if item.counts_calls:
@@ -845,6 +867,11 @@ def _encode_share_fetch_request_v2(out, item):
             _body = bytearray()
             _body += _S_q.pack(item.call_timeout_ms)
             write_tag(_section, 10001, _body)
+        if item.idle_wait_ms != 0:
+            _count += 1
+            _body = bytearray()
+            _body += _S_i.pack(item.idle_wait_ms)
+            write_tag(_section, 10002, _body)
         write_uvarint(out, _count)
         out += _section
     else:
