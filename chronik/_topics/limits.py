@@ -114,18 +114,19 @@ class LimitsWatch:
         self._member = member
         self._warnings = WarnOnce()
 
-    def __call__(self, client: Client, settings: Mapping[str, str]) -> None:
-        """`settings`: those that the group has. Raises ClientError."""
+    def __call__(self, client: Client, settings: Mapping[str, str]) -> bool:
+        """Return whether the group has the handler's limits. `settings`: those that the group has. Raises ClientError."""
         declared = {name: self._declared(settings.get(name + DECLARED, "")) for name in self._limits.values()}
         if declared == self._limits.values():
             self._warnings.report()
-            return
+            return True
         try:
             self._maybe_declare(client, limits_mark(declared))
         except RefusedError as error:
             if error.code not in DENIED:
                 raise
             self._warn(str(error))
+        return False
 
     def _declared(self, setting: str) -> str | None:
         values = [entry.value for entry in read_entries(setting) if entry.topic == self._topic]

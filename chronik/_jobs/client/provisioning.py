@@ -24,8 +24,8 @@ DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 
 Create = Callable[[Client, str], None]
 """Requests a topic by its name."""
-Revisit = Callable[[Client, Mapping[str, str]], None]
-"""Gets the settings that a group has of its own, every few seconds."""
+Revisit = Callable[[Client, Mapping[str, str]], bool]
+"""Gets the settings that a group has of its own, every few seconds. It returns True if it has nothing to do until they change."""
 
 
 def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
@@ -137,20 +137,20 @@ class Provisioner:
         self._group_watch = _GroupWatch(group, ensure_group, log)
         self._bounded: set[bytes] = set()
 
-    def __call__(self, client: Client, ids: Mapping[str, bytes | None]) -> None:
+    def __call__(self, client: Client, ids: Mapping[str, bytes | None]) -> bool:
         existing = {name: topic_id for name, topic_id in ids.items() if topic_id is not None}
         for name in ids.keys() - existing.keys():
             ensure_topic(client, name, self._create)
         if not existing.items() <= self._checked.items():
             self._group_watch.set_up(client)
             self._note_ids(existing)
-            return  # the group has yet to begin
+            return False  # the group has yet to begin
         self._group_watch.repair(client)
-        if self._revisit is not None:
-            self._revisit(client, self._group_watch.settings)
+        is_content = self._revisit is None or self._revisit(client, self._group_watch.settings)
         unbounded = {name: topic_id for name, topic_id in existing.items() if topic_id not in self._bounded}
         if unbounded:
             self._bound_retention(client, unbounded)
+        return is_content and self._bounded.issuperset(ids.values())
 
     def _note_ids(self, ids: Mapping[str, bytes]) -> None:
         for name, topic_id in ids.items():

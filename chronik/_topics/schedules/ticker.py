@@ -64,10 +64,10 @@ class Ticker:
         self.wake = threading.Event()
         self._lock = lock
         self._retire = retire
-        self._tick_pool = ClientPool(pattern, TURNS_AT_ONCE)
-        self._check_pool = ClientPool(pattern, TURNS_AT_ONCE)
+        self._tick_pool = ClientPool(pattern, TURNS_AT_ONCE, self.wake.set)
+        self._check_pool = ClientPool(pattern, TURNS_AT_ONCE, self.wake.set)
         """It has the first turns, those after a failure, and those that a survey asks for."""
-        self._survey_pool = ClientPool(pattern, 1)
+        self._survey_pool = ClientPool(pattern, 1, self.wake.set)
         self._surveys: dict[int, _Surveying] = {}
         """Each leader has at most one."""
         self._survey_at_s = 0.0

@@ -5,23 +5,23 @@ from concurrent.futures import Future
 from math import inf
 
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.pool import SLOW_S, ClientPool
+from chronik._kafka.client.connection.pool import ClientPool
 from tests.conditions import WAIT_S
 
 
-def test_a_slow_job_leaves_its_place_and_quick_ones_share_a_client():
-    pool = ClientPool(Client([]), 1)
-    may_end = threading.Event()
-    slow, withdrawn, second, third = (Future() for _ in range(4))
-    pool.submit(lambda client: may_end.wait(WAIT_S) and client, slow)
-    for future in (withdrawn, second, third):
-        pool.submit(lambda client: client, future)
-    assert pool.step(0) == SLOW_S
+def test_a_slow_job_leaves_its_place_and_quick_ones_share_a_client_and_a_thread():
+    pool = ClientPool(Client([]), 1, lambda: None)
+    has_begun, may_end = threading.Event(), threading.Event()
+    slow, withdrawn, *quick = (Future() for _ in range(50))
+    pool.submit(lambda client: has_begun.set() or (may_end.wait(WAIT_S) and client), slow)
+    for future in (withdrawn, *quick):
+        pool.submit(lambda client: (client, threading.current_thread()), future)
+    assert pool.step(-inf) < inf
+    assert has_begun.wait(WAIT_S)
     assert withdrawn.cancel() and not slow.cancel()
-    assert pool.step(SLOW_S) == 2 * SLOW_S
-    client = second.result(WAIT_S)
-    assert not third.running() and not third.done()
-    assert pool.step(SLOW_S) == inf
-    assert third.result(WAIT_S) is client
+    slow_at_s = pool.step(-inf)
+    assert not any(future.running() or future.done() for future in quick)
+    pool.step(slow_at_s)
+    ((client, _),) = {future.result(WAIT_S) for future in quick}
     may_end.set()
     assert slow.result(WAIT_S) is not client

@@ -18,15 +18,16 @@ Result = TypeVar("Result")
 Work = Callable[[Client], Any]
 
 
-def run_on_thread(client: Client, work: Work, future: Future[Any]) -> None:
-    def run() -> None:
-        try:
-            future.set_result(client.attempt(partial(work, client)))
-        except Exception as error:  # noqa: BLE001 - the owner gets it
-            future.set_exception(error)
+def run_job(client: Client, work: Work, future: Future[Any]) -> None:
+    try:
+        future.set_result(client.attempt(partial(work, client)))
+    except Exception as error:  # noqa: BLE001 - the owner gets it
+        future.set_exception(error)
 
+
+def run_on_thread(client: Client, work: Work, future: Future[Any]) -> None:
     future.set_running_or_notify_cancel()
-    threading.Thread(target=run, name="kafka-request", daemon=True).start()
+    threading.Thread(target=run_job, args=(client, work, future), name="kafka-request", daemon=True).start()
 
 
 def close_after(future: Future[Any], client: Client) -> None:

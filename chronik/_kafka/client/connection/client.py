@@ -269,7 +269,9 @@ class Client:
         return self.broker(controller) if controller in self.brokers else self.any()
 
     def coordinator(self, group: str) -> Connection:
-        found = self.find_coordinator(group)
+        return self.found_coordinator(self.find_coordinator(group))
+
+    def found_coordinator(self, found: FindCoordinatorResponse) -> Connection:
         return self._connect(self._address(found.node_id, found.host, found.port))
 
     def find_coordinator(self, group: str) -> FindCoordinatorResponse:

@@ -107,8 +107,16 @@ class Connection:
 
     def allow_any_order(self) -> None:
         """Ask the broker to send each response when it is ready. One before 0.6.0 still `keeps_order`."""
+        self.keeps_order = not self._ask_for_any_order().any_order
+
+    def metadata_version(self) -> int | None:
+        """Return a number that changes with each topic, setting and right. Only Chronik promises that, from 0.6.0 on; others give None."""
+        answer = self._ask_for_any_order()  # only Chronik confirms it, and a single request has no order
+        return answer.finalized_features_epoch if answer.any_order else None
+
+    def _ask_for_any_order(self) -> ApiVersionsResponse:
         request = ApiVersionsRequest(client_software_name=CLIENT_ID, client_software_version="unknown", any_order=True)
-        self.keeps_order = not self.send(request, ApiVersionsResponse, 3).any_order
+        return self.send(request, ApiVersionsResponse, 3)
 
     def send(self, request: Message, response: type[Response], version: int) -> Response:
         """Send `request` in `version` and return the response."""

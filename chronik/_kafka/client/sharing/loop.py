@@ -16,15 +16,17 @@ from typing import Any, NamedTuple, Protocol
 
 from chronik._clock import monotonic
 from chronik._forks import PerProcess, abandon_after_fork
+from chronik._kafka.client.connection.background import BackgroundClient
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.connection.metadata import MetadataCache
 from chronik._kafka.client.connection.pool import ClientPool
 from chronik._kafka.client.connection.wakeup import Wakeup
 from chronik._kafka.client.sharing.channels import Channels
+from chronik._kafka.client.sharing.refresh import Refresh
 
 HEARTBEATS_AT_ONCE = 3
-"""Each needs a thread while it runs, and keeps a connection to every coordinator."""
+"""Each needs a thread while heartbeats are due, and keeps a connection to every coordinator."""
 
 
 def native(name: str) -> Any:
@@ -38,7 +40,7 @@ class Shared(NamedTuple):
 
     cache: MetadataCache
     channels: Channels
-    metadata_pool: ClientPool
+    refresh: Refresh
     """It is apart from the heartbeats, because a new leader must be found within seconds."""
     heartbeat_pool: ClientPool
 
@@ -147,14 +149,14 @@ class ShareLoop:
         self._wakeup = stack.enter_context(closing(Wakeup()))
         selector.register(self._wakeup, selectors.EVENT_READ, partial(self._wakeup.wait, 0))
         self._channels = stack.enter_context(closing(Channels(self._client, selector, self._wakeup)))
-        metadata_pool = stack.enter_context(closing(ClientPool(self._client, 1)))
-        heartbeat_pool = stack.enter_context(closing(ClientPool(self._client, HEARTBEATS_AT_ONCE)))
-        return Shared(self._client.cache, self._channels, metadata_pool, heartbeat_pool)
+        refresh = stack.enter_context(closing(Refresh(BackgroundClient(self._client.another(), self._wakeup))))
+        heartbeat_pool = stack.enter_context(closing(ClientPool(self._client, HEARTBEATS_AT_ONCE, self._wakeup.set)))
+        return Shared(self._client.cache, self._channels, refresh, heartbeat_pool)
 
     def _turn(self, shared: Shared, selector: selectors.BaseSelector) -> None:
         """Wait for a response, a wakeup or a time, and then step those whom it concerns."""
         now_s = monotonic()
-        due_s = min(shared.channels.watch(now_s), shared.metadata_pool.step(now_s), shared.heartbeat_pool.step(now_s))
+        due_s = min(shared.channels.watch(now_s), shared.refresh.step(now_s), shared.heartbeat_pool.step(now_s))
         due_s = min(due_s, *[0.0 if registration.is_woken else registration.due_s for registration in self.registrations])
         for key, _ in selector.select(max(due_s - monotonic(), 0)):
             key.data()

@@ -1,32 +1,41 @@
 """Keeps a member in its share group, and finds the leaders of its partitions. Its requests run in the background, so it never blocks.
 
 The member reads all partitions of its topics, whatever the coordinator assigns. So it also works while the coordinator is away or the group is full.
+
+A member is *settled* while its preparation has nothing left to do, and the cluster's metadata keeps its version. It then only sends rare heartbeats.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
 from typing import NamedTuple
 
 from chronik._clock import monotonic
+from chronik._kafka.client.administration.topics import setting_values
 from chronik._kafka.client.connection.background import BackgroundJobs
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.metadata import MetadataSnapshot
 from chronik._kafka.client.errors import NoBrokerError, RefusedError, UnreachableError, check
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing.holdings import TopicIdPartition
 from chronik._kafka.client.sharing.loop import Shared
+from chronik._kafka.client.sharing.refresh import Found, Question, Version, is_replaced
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorResponse
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 
 JOIN, LEAVE = 0, -1
 REFRESH_S = 5.0
+BEATS_IN_TIMEOUT = 3
+"""A settled member sends so many heartbeats in the session timeout of its group."""
 
-Prepare = Callable[[Client, Mapping[str, bytes | None]], None]
-"""Runs before each heartbeat, with the id of each subscribed topic, or None for a missing one. A new id is read only after it has succeeded."""
+Prepare = Callable[[Client, Mapping[str, bytes | None]], bool | None]
+"""Runs before each heartbeat, with the id of each subscribed topic, or None for a missing one. A new id is read only after it has succeeded.
+
+It returns True if it has nothing to do until a topic, a setting or a right changes.
+"""
 
 
 class Leader(NamedTuple):
@@ -34,20 +43,11 @@ class Leader(NamedTuple):
     epoch: int
 
 
-class _Found(NamedTuple):
-    metadata: MetadataSnapshot
-    renamed: Mapping[bytes, MetadataResponseTopic]
-    """These topics have lost their names to others, and still exist."""
+class _State(NamedTuple):
+    """A preparation depends on this state of the cluster."""
 
-
-def _look_up(topics: frozenset[str], sources: Collection[TopicIdPartition], client: Client) -> _Found:
-    metadata = client.snapshot(topics | {source.topic for source in sources})
-    former_ids = {source.topic_id for source in sources if _is_replaced(source, metadata)}
-    return _Found(metadata, client.topics_by_id(former_ids))
-
-
-def _is_replaced(source: TopicIdPartition, metadata: MetadataSnapshot) -> bool:
-    return metadata.topic_id(source.topic) not in (None, source.topic_id)
+    ids: Mapping[str, bytes | None]
+    version: Version | None
 
 
 class ShareMembership:
@@ -69,46 +69,42 @@ class ShareMembership:
         self._member = member
         self._prepare = prepare
         self._report = report
-        self._metadata_requests = BackgroundJobs(shared.metadata_pool.submit, wake)
+        self._wake = wake
+        self._refresh = shared.refresh
         self._heartbeats = BackgroundJobs(shared.heartbeat_pool.submit, wake)
         self._topics: frozenset[str] = frozenset()
-        self._ids: dict[str, bytes | None] = {}
-        self._epoch = JOIN  # it belongs to the job of `_heartbeats`, while there is one
+        self._state = _State({}, None)
         self._is_leaving = False
-        self._find_at_s = 0.0
-        self._beat_at_s = 0.0
+        self._is_cluster_away = False
+        self._beat_at_s = inf
         self._incomplete = Backoff()  # while a topic or a leader is missing
+        # These belong to the job of `_heartbeats`, while there is one.
+        self._epoch = JOIN
+        self._coordinator: FindCoordinatorResponse | None = None
+        """It has answered the last heartbeat."""
+        self._prepared: _State | None = None
+        """The last preparation has found nothing to do in this state."""
+        self._settled_interval_s: float | None = None
+        """The next one has confirmed that, so heartbeats may be so far apart."""
+        self._refresh.ask(self)
 
     def refresh_leaders(self) -> None:
-        self._find_at_s = 0.0
+        self._refresh.ask(self)
 
     @property
     def due_s(self) -> float:
-        """When `step` has the next request to start. The end of a request calls `wake`."""
-        return min(self._find_due_s, self._beat_due_s)
-
-    @property
-    def _find_due_s(self) -> float:
-        return max(self._find_at_s, self._metadata_requests.free_at_s)
-
-    @property
-    def _beat_due_s(self) -> float:
-        is_cluster_away = isinstance(self._metadata_requests.backoff.error, NoBrokerError)
-        return inf if is_cluster_away else max(self._beat_at_s, self._heartbeats.free_at_s)
+        """When `step` has the next heartbeat to start. Whatever changes that time or the leaders calls `wake`."""
+        return inf if self._is_cluster_away else max(self._beat_at_s, self._heartbeats.free_at_s)
 
     def step(self, topics: frozenset[str], now_s: float) -> None:
         """Start the requests that are due. `topics` is the subscription."""
-        self._metadata_requests.collect()
         self._heartbeats.collect()
         if topics != self._topics:
             self._topics = topics
-            self._find_at_s = 0.0
-        if now_s >= self._find_due_s:
-            self._find_at_s = now_s + REFRESH_S
-            self._metadata_requests.start(partial(_look_up, topics, list(self.leaders)), partial(self._found, topics), self._not_found)
-        if now_s >= self._beat_due_s:
-            self._beat_at_s = now_s + REFRESH_S
-            self._heartbeats.start(partial(self._beat, self._ids), partial(self._beaten, self._ids), self._not_beaten)
+            self.refresh_leaders()
+        if now_s >= self.due_s:
+            self._beat_at_s = inf
+            self._heartbeats.start(partial(self._beat, self._state), partial(self._beaten, self._state), self._not_beaten)
 
     # Leaders
 
@@ -116,32 +112,49 @@ class ShareMembership:
         del self.leaders[source]
         self.replaced.discard(source)
 
-    def _found(self, topics: frozenset[str], found: _Found) -> None:
+    def question(self) -> Question:
+        return Question(self._topics, list(self.leaders))
+
+    def on_found(self, question: Question, found: Found) -> None:
+        before = self.changes, self.due_s, set(self.replaced)
+        self._is_cluster_away = False
+        self._follow_leaders(question, found)
+        self._note_state(_State({name: found.metadata.topic_id(name) for name in question.topics}, found.version))
+        self._refresh.ask(self, self._refresh.next_round_s(REFRESH_S))
+        topics = [found.metadata.topics[name] for name in question.names if name in found.metadata.topics]
+        is_whole = None not in self._state.ids.values() and all(len(topic.leaders) == len(topic.partitions) for topic in topics)
+        if is_whole:
+            self._incomplete.reset()
+        else:
+            self._incomplete.fail(None, monotonic())
+            self._refresh.ask(self, self._incomplete.retry_at_s)
+        if (self.changes, self.due_s, self.replaced) != before:
+            self._wake()
+
+    def _note_state(self, state: _State) -> None:
+        """New ids are prepared at once. So is a new version, unless the member prepares every `REFRESH_S` anyway."""
+        may_be_settled = self._prepared == self._state
+        if state.ids != self._state.ids or (may_be_settled and state != self._state):
+            self._beat_at_s = 0.0
+        self._state = state
+
+    def _follow_leaders(self, question: Question, found: Found) -> None:
         metadata = found.metadata
         before = dict(self.leaders)
         for source in before:
             if source.topic_id in found.renamed:
                 self._follow_replaced(source, found.renamed[source.topic_id])
-            elif _is_replaced(source, metadata):
+            elif is_replaced(source, metadata):
                 self.forget(source)
             elif metadata.topic_id(source.topic) == source.topic_id:
                 self.replaced.discard(source)  # the restore may have been cancelled
-        for name, topic in metadata.topics.items():
+        for name in question.names & metadata.topics.keys():
+            topic = metadata.topics[name]
             for partition in topic.partitions:
                 self._maybe_follow(
                     TopicIdPartition(name, topic.topic_id, partition.partition_index), Leader(partition.leader_id, partition.leader_epoch)
                 )
         self.changes += self.leaders != before
-        ids = {name: metadata.topic_id(name) for name in topics}
-        if ids != self._ids:
-            self._ids = ids
-            self._beat_at_s = 0.0
-        is_whole = None not in ids.values() and len(metadata.leaders) == sum(map(metadata.count, metadata.topics))
-        if is_whole:
-            self._incomplete.reset()
-        else:
-            self._incomplete.fail(None, monotonic())
-            self._find_at_s = min(self._find_at_s, self._incomplete.retry_at_s)
 
     def _follow_replaced(self, source: TopicIdPartition, topic: MetadataResponseTopic) -> None:
         self.replaced.add(source)
@@ -155,39 +168,60 @@ class ShareMembership:
         if leader.node in self._cache.addresses and (known is None or leader.epoch >= known.epoch):
             self.leaders[source] = leader
 
-    def _not_found(self, error: Exception) -> None:
+    def on_not_found(self, error: Exception) -> None:
+        self._is_cluster_away = isinstance(error, NoBrokerError)
         self._report(error)
-        self._find_at_s = 0.0
+        self.refresh_leaders()
+        self._wake()
 
     # Heartbeats
 
-    def _beat(self, ids: Mapping[str, bytes | None], client: Client) -> Exception | None:
+    def _beat(self, state: _State, client: Client) -> Exception | None:
         """Returns the error of the heartbeat, and raises that of the preparation."""
-        if ids:
-            self._prepare(client, ids)
+        is_settled = state == self._prepared and self._settled_interval_s is not None
+        if not is_settled:
+            self._run_preparation(state, client)
         is_backing_off = self._heartbeats.backoff.lasting(monotonic()) is not None
         send = client.attempt if is_backing_off else client.retry
         try:
-            send(partial(self._heartbeat, client, sorted(ids)))
+            send(partial(self._heartbeat, client, sorted(state.ids)))
         except (RefusedError, UnreachableError, OSError) as error:
             return error
         return None
+
+    def _run_preparation(self, state: _State, client: Client) -> None:
+        """Only the second one in the same state settles the member, because the first may have asked a broker that lacked the last change."""
+        is_second = state == self._prepared
+        self._prepared = None
+        self._settled_interval_s = None
+        has_nothing_to_do = bool(state.ids) and self._prepare(client, state.ids)
+        if not has_nothing_to_do or state.version is None:
+            return
+        if is_second:
+            timeout_ms = int(setting_values(client, "group", self._group)["share.session.timeout.ms"])
+            self._settled_interval_s = max(timeout_ms / 1000 // BEATS_IN_TIMEOUT, REFRESH_S)
+        self._prepared = state
 
     def _heartbeat(self, client: Client, topics: list[str]) -> None:
         if not topics and self._epoch == JOIN:
             return
         epoch = self._epoch if topics else LEAVE
         request = ShareGroupHeartbeatRequest(group_id=self._group, member_id=self._member, member_epoch=epoch, subscribed_topic_names=topics)
-        answer = client.coordinator(self._group).ask(request, ShareGroupHeartbeatResponse)
+        coordinator = self._coordinator or client.find_coordinator(self._group)
+        self._coordinator = None
+        answer = client.found_coordinator(coordinator).ask(request, ShareGroupHeartbeatResponse)
         if answer.error_code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH) and epoch != JOIN:
             self._epoch = JOIN
             self._heartbeat(client, topics)
         elif answer.error_code != ErrorCode.GROUP_MAX_SIZE_REACHED:
             check(answer.error_code, f"heartbeat of group {self._group}", answer.error_message)
             self._epoch = max(answer.member_epoch, JOIN)
+            self._coordinator = coordinator
 
-    def _beaten(self, ids: Mapping[str, bytes | None], error: Exception | None) -> None:
-        readable = frozenset(one for one in ids.values() if one is not None)
+    def _beaten(self, state: _State, error: Exception | None) -> None:
+        interval_s = self._settled_interval_s if state == self._state else None
+        self._beat_at_s = min(self._beat_at_s, self._refresh.next_round_s(interval_s or REFRESH_S))
+        readable = frozenset(one for one in state.ids.values() if one is not None)
         self.changes += readable != self.readable
         self.readable = readable
         if error is not None:
@@ -200,7 +234,7 @@ class ShareMembership:
 
     def leave(self) -> bool:
         """Call it in place of `step`, until it returns True. If the request fails, the coordinator removes the member after its session timeout."""
-        self._metadata_requests.withdraw()
+        self._refresh.withdraw(self)
         if self._is_leaving:
             self._heartbeats.collect()
             return self._heartbeats.free_at_s < inf
@@ -209,5 +243,9 @@ class ShareMembership:
         if self._epoch == JOIN:
             return True
         self._is_leaving = True
-        self._heartbeats.start(partial(self._heartbeat, topics=[]), lambda _: None, lambda _: None)
+        self._heartbeats.start(self._send_leave, lambda _: None, lambda _: None)
         return False
+
+    def _send_leave(self, client: Client) -> None:
+        self._coordinator = None  # there is only one attempt, and it may have moved
+        self._heartbeat(client, [])
