@@ -5,7 +5,6 @@
 - empty: handlers that do nothing, on a backlog. The peer is nats-py on JetStream with three replicas and fsync; it needs `nats-server` on the PATH.
 - plain: the same with plain functions. The peer is coroutines. A second line has the CPU time for a value, which other load disturbs less.
 - order: empty coroutines with 1,000 keys at random, and `ordered=True`. The peer is the same without order.
-- idle: the most threads and connections of `chronik run` in ten seconds, with 50 plain handlers in 50 groups that have each had a value. No peer.
 - start: the median time from a send to the start of its handler, beside 49 idle handlers. The peer is the handler alone.
 - import: a new process that declares a topic, beside one that imports aiokafka.
 
@@ -17,7 +16,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -34,7 +32,6 @@ from statistics import median
 from typing import NamedTuple
 
 import nats
-import psutil
 from aiokafka import AIOKafkaProducer
 from nats.errors import Error as NatsError
 from nats.js import JetStreamContext
@@ -47,13 +44,6 @@ CALLERS = 200
 KEYS = 1000
 NATS_BATCH = 500
 HANDLERS = 50
-REST_S = 12
-"""Longer than a handler keeps idle threads."""
-IDLE_PROGRAM = f"""
-import os, chronik
-for number in range({HANDLERS}):
-    chronik.Topic("idle", str).handler(group=f"idle{{number}}")(lambda value: os.write(1, b"."))
-"""
 _names = (f"t{number}" for number in count())
 
 
@@ -149,29 +139,6 @@ async def job_start_ms(handlers: int) -> float:
     return 1000 * median(found)
 
 
-def print_idle(cluster: Cluster) -> None:
-    cluster.create_topic("idle", partitions=3)
-    cluster.produce("idle", "value")
-    command = [sys.executable, "-m", "chronik._command", "run", "idle", "--log-level", "warning"]
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        Path(folder, "idle.py").write_text(IDLE_PROGRAM)
-        variables = os.environ | {"CHRONIK_URL": cluster.celery_url()}
-        worker = stack.enter_context(subprocess.Popen(command, cwd=folder, env=variables, stdout=subprocess.PIPE))
-        stack.callback(worker.terminate)
-        if worker.stdout is None or len(worker.stdout.read(HANDLERS)) < HANDLERS:
-            raise SystemExit("the handlers have ended")
-        time.sleep(REST_S)
-        process = psutil.Process(worker.pid)
-        process.cpu_percent()
-        threads = connections = 0
-        end_s = time.monotonic() + 10
-        while time.monotonic() < end_s:
-            threads = max(threads, process.num_threads())
-            connections = max(connections, len(process.net_connections()))
-            time.sleep(0.02)
-        print(f"idle: {threads} threads, {connections} connections, {process.cpu_percent():.1f} % of a core", flush=True)
-
-
 async def nats_rate(url: str, total: int) -> float:
     name = next(_names)
     async with await nats.connect(url) as connection:
@@ -253,7 +220,7 @@ def print_pairs(name: str, unit: str, pairs: list[tuple[float, float]]) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rows", default="write,slow,empty,plain,order,idle,start,import")
+    parser.add_argument("--rows", default="write,slow,empty,plain,order,start,import")
     parser.add_argument("--values", type=int, default=30_000, help="a multiple of 1,000")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
@@ -274,8 +241,6 @@ def main() -> None:
         elif "empty" in rows:
             with nats_cluster() as url:
                 compare("empty", "a second", partial(our_rate, total), partial(nats_rate, url, total), rounds)
-        if "idle" in rows:
-            print_idle(cluster)
         if "start" in rows:
             cluster.create_topic("quiet", partitions=3)
             compare("start", "ms", partial(job_start_ms, HANDLERS), partial(job_start_ms, 1), rounds)
