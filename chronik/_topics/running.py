@@ -16,9 +16,10 @@ from chronik._topics.handlers import handlers_of
 from chronik._topics.hooks import inside_lifespans, lifespans
 from chronik._topics.places import Places
 from chronik._topics.schedules.workers import worker_for
+from chronik._topics.setup_clients import SetupClients
 from chronik._topics.threads import Threads
 from chronik._topics.timeouts import is_debugged
-from chronik._topics.worker import Worker
+from chronik._topics.worker import REQUEST_S, Worker
 
 log = logging.getLogger("chronik")
 WATCH_S = 0.25
@@ -114,7 +115,8 @@ async def working(workers: Sequence[Worker], concurrency: int | None = None) -> 
             log.info("%s", worker.description())
         if concurrency is not None:
             _log_limit(workers, concurrency)
-        await _all(worker.prepare() for worker in workers)
+        with closing(SetupClients(REQUEST_S)) as clients:
+            await _all(worker.prepare(clients) for worker in workers)
         for worker in workers:
             worker.start(places, threads)
         yield

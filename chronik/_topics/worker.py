@@ -43,6 +43,7 @@ from chronik._topics.places import Places
 from chronik._topics.provisioning import GroupPlan, create_topic, ensure_group
 from chronik._topics.record import received
 from chronik._topics.rollouts import limits_mark
+from chronik._topics.setup_clients import SetupClients
 from chronik._topics.suspects import CRASHES, SUSPECTS_TURN, alone
 from chronik._topics.threads import Threads
 from chronik._topics.timeouts import CLEAN_UP_S, Timeouts
@@ -188,10 +189,15 @@ class Worker:
         limits = f"concurrency {handler.concurrency}, attempts {handler.group.attempts or 'unlimited'}{order}{declared}"
         return f"{handler.name} handles topic {handler.topic} in group {handler.group.name} at {self.link.name}: {limits}"
 
-    async def prepare(self) -> None:
+    async def prepare(self, clients: SetupClients) -> None:
         """Raises TopicError if the cluster refuses the handler. One that is away is waited for after `start`."""
         self.handler.values.check_type()
-        await on_own_thread(self._prepare)
+        try:
+            await clients.run(self.link, self._prepare)
+        except (ClientError, OSError) as error:
+            if not is_retriable(error):
+                raise TopicError(f"{self.handler.name} cannot start: {explained(error)}") from None
+            log.warning("%s waits for the cluster: %s", self.handler.name, explained(error))
 
     def start(self, places: Places, threads: Threads) -> None:
         """It shares both arguments with the other workers of the process. Each call begins with a copy of the present context."""
@@ -259,15 +265,9 @@ class Worker:
     def _ensure_group(self, client: Client) -> None:
         self._delivery_limit = ensure_group(self.plan, self.handler.topic, client)
 
-    def _prepare(self) -> None:
-        try:
-            with self.link.client(REQUEST_S) as client:
-                ensure_topic(client, self.handler.topic, self.create_topic)
-                self._ensure_group(client)
-        except (ClientError, OSError) as error:
-            if not is_retriable(error):
-                raise TopicError(f"{self.handler.name} cannot start: {explained(error)}") from None
-            log.warning("%s waits for the cluster: %s", self.handler.name, explained(error))
+    def _prepare(self, client: Client) -> None:
+        ensure_topic(client, self.handler.topic, self.create_topic)
+        self._ensure_group(client)
 
     # Taking jobs
 

@@ -30,6 +30,7 @@ from chronik._topics.record import due_time
 from chronik._topics.running import working
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.workers import ScheduleWorker
+from chronik._topics.setup_clients import SetupClients
 from chronik._topics.worker import Worker, WorkerState, on_own_thread
 
 POLL_S = 0.02
@@ -89,8 +90,8 @@ class _TestWorker(Worker):
         self.postponed: dict[Job, Decision] = {}
         self._failures = failures
 
-    async def prepare(self) -> None:
-        await super().prepare()
+    async def prepare(self, clients: SetupClients) -> None:
+        await super().prepare(clients)
         await on_own_thread(self._note_ends)
 
     def _note_ends(self) -> None:
