@@ -111,7 +111,5 @@ def test_the_guide_to_schedules(kafka, tmp_path):
         wait_for_text(kafka, tmp_path / "log", "polling at")
         process.terminate()
         assert process.wait(PATIENCE_S) == 0
-    for command in (ROOT / "docs/guides/schedules.md").read_text().splitlines():
-        if command.startswith(("chronik topic delete", "chronik group delete")):
-            python(kafka, tmp_path, *CHRONIK[1:], *command.split()[1:], "--yes")
+    python(kafka, tmp_path, *CHRONIK[1:], "schedules", "remove", "reports.report", "--yes")
     assert "reports.report" not in python(kafka, tmp_path, *CHRONIK[1:], "group", "list")
