@@ -100,7 +100,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--handlers", type=int, default=200)
     parser.add_argument("--schedules", type=int, default=200)
-    parser.add_argument("--rest", type=float, default=20, help="the seconds before each measurement")
+    parser.add_argument("--rest", type=float, default=60, help="the seconds before each measurement")
     parser.add_argument("--seconds", type=float, default=30, help="of each measurement")
     arguments = parser.parse_args()
     with Cluster(3) as cluster:
