@@ -175,6 +175,7 @@ class Operator:
         self.shop.end_calls()
         self.maybe_pause()
         self._delete_records(*self.chance.choice(self.shop.moments[-2:]))
+        self.shop.settle()  # a deleted job frees its key
 
     def _delete_records(self, time_ms, stop):
         for queue in self.queues:
