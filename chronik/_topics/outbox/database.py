@@ -246,11 +246,16 @@ def _connect(given: dict[str, Any]) -> Any:
     import psycopg
 
     settings = psycopg.conninfo.make_conninfo("", **(_CONNECTING | given))
-    was_running = psycopg.pq.PGconn.ping(settings.encode()) == psycopg.pq.Ping.OK
+
+    def is_running() -> bool:
+        return psycopg.pq.PGconn.ping(settings.encode()) == psycopg.pq.Ping.OK
+
+    was_running = is_running()
     try:
         return psycopg.connect(settings, autocommit=True, prepare_threshold=None)
     except psycopg.Error as error:
-        raise DatabaseError(f"the database: {_first_line(error)}", is_final=was_running) from None
+        is_refused = was_running and is_running()  # a server that stops meanwhile has refused nobody
+        raise DatabaseError(f"the database: {_first_line(error)}", is_final=is_refused) from None
 
 
 def _failure(error: Exception) -> DatabaseError:
