@@ -186,9 +186,9 @@ class Admin:
                 with suppress(BrokenPipeError, ConnectionResetError, ssl.SSLEOFError):  # a node refuses without reading the body
                     connection.request("POST", target, json.dumps(body), headers | {"Content-Type": "application/json"})
             response = connection.getresponse()
-            data = response.read()
             if not token_file and not self._basic and response.status in (401, 503) and (named := response.getheader(local_token.HEADER)):
                 return self._exchange(node, timeout_s, path, body, named)
+            data = response.read()  # only now: the end of a refusal is lost if the node closes the connection first
             is_json = response.headers.get_content_type() == "application/json"
             return Reply(response.status, json.loads(data) if is_json else data.decode())
         finally:
