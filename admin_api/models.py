@@ -206,6 +206,7 @@ class GroupProblem(BaseModel):
     code: str
     reason: str
     action: str
+    topic: str = ""
 
 
 class GroupSummary(BaseModel):

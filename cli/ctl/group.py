@@ -76,8 +76,10 @@ def describe(session: Session, name: Name) -> Answer:
         one |= {"lag_ms": found.get("lag_ms"), "status": found.get("status")}
         if row["type"] == "share":
             one["jobs"] = found.get("jobs")
-    members = counted(len(row["members"]), "member")
+    members = "members hidden" if row["members_hidden"] else counted(len(row["members"]), "member")
     text = [f"Group {name}: {row['state']}, {members}, lag {row['lag']}"]
+    if row["members_hidden"]:
+        text.append("It also reads topics that you may not describe. They and its members are left out; ask an administrator for that right.")
     if row["type"] != "classic":
         text.append(_type_line(row))
     reasons = QUEUE_STATUS if row["type"] == "share" else REASONS
@@ -95,7 +97,7 @@ def describe(session: Session, name: Name) -> Answer:
     if row["type"] == "streams" and row["members"]:
         tasks = [{**one, "active": " ".join(one["active_tasks"]), "standby": " ".join(one["standby_tasks"])} for one in row["members"]]
         text += ["", *table(tasks, TASKS)]
-    return Answer(row, text)
+    return Answer(row, text, Exit.DENIED if row["members_hidden"] else Exit.OK)
 
 
 def _idle_limit_lines(session: Session, row: dict[str, Any]) -> list[str]:

@@ -1,6 +1,7 @@
 """Rights to jobs in the command, the admin API and the console. `viewer` may describe everything, and `reader` may also read the topics."""
 
 import json
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -11,6 +12,7 @@ from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Re
 from tests.conditions import WAIT_S
 from tests.integration.jobs import ENVIRONMENT, client_of, run, shop
 from tests.processes import ProcessCluster, wait_until
+from tests.topics.support import CHRONIK, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 PASSWORD = "a long password"
@@ -103,3 +105,21 @@ def test_a_pause_needs_its_right_and_is_audited(cluster, folder, verb):
         assert request(cluster, "reader", f"{prefix}/jobs/{verb}", {"group": "billing"}).status_code == 403
     run(cluster, f"group {verb} billing", user="oncall", password=PASSWORD)
     wait_until("the audit log", lambda: any("share.paused.topics" in text for _, text in audited(folder)[before:]))
+
+
+def test_a_group_with_a_hidden_topic_is_described_in_part(cluster, folder):
+    application = "import chronik\nfor name in ('orders', 'salaries'):\n    chronik.Topic(name, str).handler(group='mixed')(lambda value: None)\n"
+    (folder / "mixed.py").write_text(application)
+    admin = {"user": "admin", "password": PASSWORD}
+    with client_of(cluster, access=Access(Login("admin", PASSWORD))) as client:
+        users.set_password(client, "dev", PASSWORD)
+        rights = [(Resource.GROUP, "mixed"), (Resource.TOPIC, "orders"), (Resource.TOPIC, "dlq.mixed")]
+        acls.add(client, [Acl(kind, name, Pattern.LITERAL, "User:dev", "*", Operation.READ, Permission.ALLOW) for kind, name in rights])
+    with started(folder, f"chronik://admin:{quote(PASSWORD)}@{cluster.bootstrap}", *CHRONIK, "run", "mixed"):
+        wait_until("the group", lambda: "mixed" in run(cluster, "group list", **admin))
+        wait_until("both handlers", lambda: "2 members" in run(cluster, "group describe mixed", **admin))
+        wait_until("its jobs", lambda: "orders" in run(cluster, "group describe mixed", **admin))
+        text = run(cluster, "group describe mixed", code=5, user="dev", password=PASSWORD)
+        assert "members hidden" in text and "orders" in text and "salaries" not in text
+        refusal = run(cluster, "group reset mixed --topic orders --to-earliest --yes", code=1, user="dev", password=PASSWORD)
+        assert "stop its consumers first" in refusal

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Mapping
 from typing import NamedTuple
 
 import msgspec
 
+from broker.metadata.image import TopicImage
 from wal.troubles import SUBJECTS_MAX, Trouble
 
 
@@ -16,6 +17,8 @@ class GroupProblem(msgspec.Struct, frozen=True):
     code: str
     reason: str
     action: str
+    topic: str = ""
+    """It is the topic that `reason` names. Nodes before 0.7.0 leave it empty."""
 
 
 class _Case(NamedTuple):
@@ -44,13 +47,13 @@ class GroupProblems:
     def forget(self, group: str) -> None:
         self._cases.pop(group, None)
 
-    def of(self, group: str, topic_ids: Container[bytes], now_ms: int) -> tuple[GroupProblem, ...]:
+    def of(self, group: str, topics: Mapping[bytes, TopicImage], now_ms: int) -> tuple[GroupProblem, ...]:
         """Return the latest problem of each kind in the topics that exist."""
         latest = {}
         for (kind, topic_id), case in self._current(group, now_ms).items():
             has_lasted = case.last_ms - case.first_ms >= kind.after_ms
-            if has_lasted and topic_id in topic_ids:
-                latest[kind] = GroupProblem(kind.code, case.reason, kind.action)
+            if has_lasted and topic_id in topics:
+                latest[kind] = GroupProblem(kind.code, case.reason, kind.action, topics[topic_id].name)
         return tuple(latest.values())
 
     def _current(self, group: str, now_ms: int) -> dict[tuple[Trouble, bytes], _Case]:

@@ -125,13 +125,24 @@ def _queue(visit: Visit, found: dict[str, Any], watched: dict[str, Any]) -> dict
         "letter_topic": letter_topic,
         "paused_topics": [name for name in paused if name in visible],
         "waiting": waiting,
-        "problems": watched.get("problems", ()),
+        "problems": _visible_problems(visit, watched),
         "history": watched.get("history", ()),
     }
     try:
         return queue | {"summary": JobListing(visit.client, group, Selection()).summary()}
     except ClientError as error:  # for example, before an upgrade is finalized
         return queue | {"problem": str(error)}
+
+
+def _visible_problems(visit: Visit, watched: dict[str, Any]) -> list[dict[str, Any]]:
+    """A problem without a topic may name any topic of the group."""
+    of_group = {one["topic"] for one in watched.get("partitions", ())}
+    shown = []
+    for problem in watched.get("problems", ()):
+        named = {problem["topic"]} if problem.get("topic") else of_group
+        if visit.visible(Resource.TOPIC, list(named)) == named:
+            shown.append(problem)
+    return shown
 
 
 @routes.get("/groups/of-record")

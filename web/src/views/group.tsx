@@ -8,7 +8,7 @@ import { type Rights, useSession } from "../session";
 import { Action, DialogButton } from "../ui/forms";
 import { Card, Page, Stats } from "../ui/layout";
 import { Losses } from "../ui/losses";
-import { Empty, Load } from "../ui/states";
+import { Empty, Load, Notice } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
 import { GroupState, GroupStatus } from "./groups";
 import { Reset } from "./reset";
@@ -25,6 +25,7 @@ type Details = {
   lag: Long;
   lag_ms: Long | null;
   members: Member[];
+  members_hidden: boolean;
   partitions: Partition[];
   status: string | null;
   queue: Queue | null;
@@ -67,12 +68,15 @@ const QUEUE_PARTITIONS: Column<Partition>[] = [
   numbers("Unreadable times", (row) => row.jobs?.unreadable_times),
 ];
 
-function aboutQueue({ queue, status, members }: Details) {
+const NO_MEMBERS = <Empty title="No members">No consumer of this group is running.</Empty>;
+const HIDDEN_MEMBERS = <Empty title="The members are hidden">To see them, you need the right to describe each of their topics.</Empty>;
+
+function aboutQueue({ queue, status, members, members_hidden }: Details) {
   if (!queue) return null;
   const letters = queue.letter_topic;
   return (
     <>
-      <GroupStatus status={status} /> Share group with {counted(members.length, "member")}.{" "}
+      <GroupStatus status={status} /> Share group{members_hidden ? "" : ` with ${counted(members.length, "member")}`}.{" "}
       {letters ? (
         <>
           Dead letters go to <a href={link("topics", letters)}>{letters}</a>.
@@ -90,8 +94,13 @@ export function Group({ group }: { group: string }) {
   return (
     <Page title={group} parent="Groups" about={details.data && aboutQueue(details.data)} actions={details.data && <Actions {...details.data} />}>
       <Load from={details}>
-        {({ state, type, members, partitions, lag, lag_ms, queue, may }) => (
+        {({ state, type, members, members_hidden, partitions, lag, lag_ms, queue, may }) => (
           <>
+            {members_hidden && (
+              <Notice tone="accent" title="This group also reads topics that you may not see">
+                The counts and lists leave them out. The status and the chart are those of the whole group.
+              </Notice>
+            )}
             {queue ? (
               <QueueView group={group} mayAct={may.includes("read") && !read_only} {...queue} />
             ) : (
@@ -99,7 +108,7 @@ export function Group({ group }: { group: string }) {
                 values={{
                   State: <GroupState state={state} />,
                   Kind: type,
-                  Members: count(members.length),
+                  Members: members_hidden ? "hidden" : count(members.length),
                   Lag: count(lag),
                   "Time behind": millis(lag_ms),
                 }}
@@ -118,7 +127,7 @@ export function Group({ group }: { group: string }) {
                 rows={members}
                 columns={type === "streams" ? [...MEMBERS, ...TASKS] : MEMBERS}
                 id={(row) => row.member}
-                empty={<Empty title="No members">No consumer of this group is running.</Empty>}
+                empty={members_hidden ? HIDDEN_MEMBERS : NO_MEMBERS}
               />
             </Card>
           </>
@@ -128,7 +137,7 @@ export function Group({ group }: { group: string }) {
   );
 }
 
-function Actions({ group, partitions, members, may, queue, lag }: Details) {
+function Actions({ group, partitions, members, members_hidden, may, queue, lag }: Details) {
   const topics = [...new Set(partitions.map((row) => row.topic))];
   const paused = topics.filter((topic) => queue?.paused_topics.some((name) => name === topic || name === "*"));
   const active = topics.filter((topic) => !paused.includes(topic));
@@ -148,7 +157,7 @@ function Actions({ group, partitions, members, may, queue, lag }: Details) {
         {queue && <Losses of="group" query={{ group }} />}
       </Action>
       <DialogButton label="Reset offsets" look={queue ? undefined : "primary"} allowed={may.includes("read")}>
-        {(close) => <Reset group={group} topics={topics} queue={Boolean(queue)} active={members.length > 0} close={close} />}
+        {(close) => <Reset group={group} topics={topics} queue={Boolean(queue)} active={members_hidden || members.length > 0} close={close} />}
       </DialogButton>
       <Pausing verb="Pause" group={group} topics={active} jobs={Number(lag)} allowed={mayPause && active.length > 0} />
       <Pausing verb="Resume" group={group} topics={paused} jobs={Number(lag)} allowed={mayPause && Boolean(queue?.paused_topics.length)} />

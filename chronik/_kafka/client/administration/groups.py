@@ -96,8 +96,18 @@ def committed_with_metadata(
 
 
 def describe(client: Client, group: str) -> Row:
-    """State, members, and the lag of each partition, for a group of any type. Raises RefusedError if there is no such group."""
-    found = describe_members(client, group) or _listed(client, group)
+    """State, members, and the lag of each partition, for a group of any type. Raises RefusedError if there is no such group.
+
+    Topics that the user may not describe are left out. If a member reads one, brokers show no member, and `members_hidden` says so.
+    """
+    try:
+        found = describe_members(client, group) or _listed(client, group)
+        found["members_hidden"] = False
+    except RefusedError as error:
+        if error.code != ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            raise
+        found = _listed(client, group)
+        found["members_hidden"] = True
     row = {"group": group, **found}
     owners: dict[TopicPartition, list[Row]] = {}
     for member in row["members"]:
@@ -124,7 +134,7 @@ def _share_lags(client: Client, group: str, more: Iterable[TopicPartition]) -> l
 
 
 def _listed(client: Client, group: str) -> Row:
-    """For a type of group that this client cannot describe, and for a share group that has jobs before its first member."""
+    """For a group that this client or user cannot describe, and for a share group that has jobs before its first member."""
     for one in all_groups(client)[0]:
         if one["group"] == group:
             return {"state": one["state"] or "Dead", "type": one["type"], "assignor": None, "members": []}
