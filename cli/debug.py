@@ -11,10 +11,10 @@ from pathlib import Path
 from time import sleep
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from chronik._base.terminal import ONE_LINE, shown
 from chronik._values.size import size_text
 from cli.exits import Exit, StartError
 from cli.progress import progress_bar
-from cli.terminal import ONE_LINE, shown
 
 if TYPE_CHECKING:
     from wal.tools.contents import FrameInfo

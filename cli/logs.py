@@ -17,7 +17,7 @@ from typing import TextIO
 from broker.io.log_levels import CLUSTER, RAFT, SERVER, TARGETS, TRACE, parse_levels, set_levels
 from broker.io.recent_log import RecentLog
 from chronik._base.correlation import current_id
-from cli.terminal import JSON, LINES, ONE_LINE
+from chronik._base.terminal import JSON, LINES, ONE_LINE
 
 __all__ = ["CLUSTER", "RAFT", "SERVER", "TARGETS", "TRACE", "configure", "logger", "parse_levels"]
 

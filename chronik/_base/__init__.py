@@ -1,1 +1,1 @@
-"""Exceptions and addresses that all layers share, the Kafka library included. Private; knows neither Raft nor Kafka."""
+"""Exceptions, addresses and small helpers that all layers share, the Kafka library included. Private; knows neither Raft nor Kafka."""

@@ -24,6 +24,7 @@ from chronik._django import api
 from chronik._django.backend import Backend
 from chronik._django.finding import UnknownTaskError, find_task
 from chronik._formats.tasks import DjangoCall
+from chronik._jobs.client.tracebacks import users_traceback
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.failures import unwrapped
 from chronik._topics.handlers import Function, declared
@@ -53,6 +54,7 @@ class Queue:
         try:
             self._run(task, result)
         except BaseException as error:
+            error.__traceback__ = users_traceback(error) or error.__traceback__  # Django logs it, too
             cause = unwrapped(error)
             is_final = isinstance(cause, Reject) or (record.is_last_attempt and not isinstance(cause, Retry))
             api.signals.task_finished.send_robust(sender, task_result=api.after_error(result, error, is_final))

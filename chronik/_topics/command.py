@@ -28,7 +28,8 @@ from chronik._topics.port import open_ports
 from chronik._topics.probe import probes_of
 from chronik._topics.processes.guard import Guard
 from chronik._topics.processes.link import link_to_parent
-from chronik._topics.processes.rules import EXIT_S, FAILED, LOG_FORMAT, USAGE, stop_signals
+from chronik._topics.processes.logs import set_up_log
+from chronik._topics.processes.rules import EXIT_S, FAILED, USAGE, stop_signals
 from chronik._topics.processes.stopping import Stop
 from chronik._topics.processes.supervised import Supervised
 from chronik._topics.running import WATCH_S, wait_for_failure, working
@@ -64,7 +65,7 @@ def _run(arguments: argparse.Namespace) -> None:
             raise TopicError("--metrics serves those of the outbox; add --outbox, or use --port for those of the handlers")
     except TopicError as error:
         _exit(USAGE, error)
-    logging.basicConfig(level=arguments.log_level, format=LOG_FORMAT)  # unless the application has
+    set_up_log(arguments.log_level)
     log.setLevel(arguments.log_level)
     enable_log()
     _warn_of_shared_queues(handlers)

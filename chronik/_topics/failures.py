@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import logging
-import os
 import sys
-import traceback
 from contextlib import AbstractContextManager
 from enum import StrEnum
 from typing import NamedTuple
 
-from chronik._jobs.client.labels import reason_of
+from chronik._jobs.client.tracebacks import described, users_traceback
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
 
 log = logging.getLogger("chronik")
-_OWN_FOLDER = os.path.dirname(__file__) + os.sep
 
 
 class _NoScope:
@@ -101,7 +98,8 @@ def report(level: int, handler: Handler, job: Job, text: str, *arguments: object
     sentry = sys.modules.get("sentry_sdk")
     if sentry is not None and error is not None and (level >= logging.ERROR or job.delivery == 1):
         sentry.capture_exception(error, contexts={"chronik": facts})
-    log.log(level, f"%s {text}", place_of(handler, job), *arguments, exc_info=error, extra={"chronik": facts})
+    exc_info = None if error is None else (type(error), error, users_traceback(error) or error.__traceback__)
+    log.log(level, f"%s {text}", place_of(handler, job), *arguments, exc_info=exc_info, extra={"chronik": facts})
 
 
 def enable_log() -> None:
@@ -113,13 +111,3 @@ def own_sentry_scope() -> AbstractContextManager[object]:
     """Sentry keeps tags and breadcrumbs in an object that copies of a context share."""
     isolation_scope = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", None)
     return NO_SCOPE if isolation_scope is None else isolation_scope()
-
-
-def described(error: BaseException) -> str:
-    """The reason for the broker. Its traceback leaves the worker's own frames out."""
-    first = error.__traceback__
-    while first is not None and first.tb_frame.f_code.co_filename.startswith(_OWN_FOLDER):  # describing a frame is slow
-        first = first.tb_next
-    trace = traceback.TracebackException(type(error), error, first)
-    trace.stack[:] = [frame for frame in trace.stack if not frame.filename.startswith(_OWN_FOLDER)]
-    return reason_of(error, "".join(trace.format()))

@@ -7,11 +7,11 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from chronik._base.terminal import shown
 from cli.ctl.command import Answer, CommandError, Exit, Session
 from cli.ctl.consequences import confirm_consequences
 from cli.ctl.output import counted, table
 from cli.ctl.times import show_time
-from cli.terminal import shown
 
 if TYPE_CHECKING:
     from gateway.registry.state import State

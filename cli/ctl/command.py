@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from chronik._base.terminal import escapes_of, shown
 from chronik._values.address import LOCAL_ADMIN as LOCAL_ADMIN
 from chronik._values.address import LOCAL_CLUSTER as LOCAL_CLUSTER
 from chronik._values.text import bare
 from cli.ctl.exits import CommandError, Exit, explain, explained, usage, warn
 from cli.ctl.output import FORMATS, Answer, render
 from cli.output import discard_output
-from cli.terminal import escapes_of, shown
 
 if TYPE_CHECKING:
     from chronik._cluster.handle import ClusterHandle

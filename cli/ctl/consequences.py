@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from chronik._base.terminal import ONE_LINE, shown
 from cli.ctl.command import Session
 from cli.ctl.exits import warn
-from cli.terminal import ONE_LINE, shown
 
 if TYPE_CHECKING:
     from chronik._jobs.reports import JobLosses

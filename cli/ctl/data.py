@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from chronik._base.terminal import escapes_of
 from cli.ctl import complete
 from cli.ctl.command import RECORDS, Answer, Session, command, pairs, usage
 from cli.ctl.exits import reading, warn
 from cli.ctl.output import counted, yaml_lines
-from cli.terminal import escapes_of
 
 if TYPE_CHECKING:
     from chronik._kafka.client.connection.client import Client

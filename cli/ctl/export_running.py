@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any, NamedTuple
 
+from chronik._base.terminal import shown
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
@@ -28,7 +29,6 @@ from cli.ctl.exits import CommandError, Exit
 from cli.ctl.output import counted
 from cli.ctl.sql_running import command_error
 from cli.progress import progress_bar
-from cli.terminal import shown
 
 _REBUILD_ADVICE = "For columns that hold such records, run the export once with --rebuild"
 _TRUNCATE_ADVICE = "Export to a new table, with --since at the time of the truncate"

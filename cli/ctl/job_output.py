@@ -7,6 +7,7 @@ import time
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
+from chronik._base.terminal import ONE_LINE
 from chronik._formats.json_jobs import job_to_json
 from chronik._jobs.client.listing import STATES, JobRow, JobRows, name_of
 from chronik._jobs.reports import JobFacts, JobSummary
@@ -14,7 +15,6 @@ from chronik._jobs.settings import ALL_TOPICS
 from cli.ctl.exits import Exit
 from cli.ctl.output import Answer, table
 from cli.ctl.times import duration, show_time
-from cli.terminal import ONE_LINE
 
 if TYPE_CHECKING:
     from cli.ctl.registry import Registry

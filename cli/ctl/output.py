@@ -8,9 +8,9 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from chronik._base.terminal import ONE_LINE, shown
 from chronik._values.count import counted as counted
 from cli.ctl.exits import Exit
-from cli.terminal import ONE_LINE, shown
 
 FORMATS = ("text", "json", "yaml")
 

@@ -6,11 +6,11 @@ import re
 import sys
 from typing import Any
 
+from chronik._base.terminal import shown
 from chronik._formats import exact_json
 from chronik._formats.json_records import to_json
 from chronik._kafka.records.reader import Record
 from cli.ctl.registry import Registry
-from cli.terminal import shown
 from gateway.registry.codec import Codec, Decoded
 from gateway.registry.errors import DataError
 from gateway.registry.schema import LATEST

@@ -7,6 +7,7 @@ import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 
+from chronik._base.terminal import shown
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError, WriteError
 from chronik._sql.kafka_source import KafkaSource
@@ -18,7 +19,6 @@ from cli.ctl.exits import CommandError
 from cli.ctl.output import counted
 from cli.ctl.sql_running import command_error
 from cli.progress import progress_bar
-from cli.terminal import shown
 
 
 def run_into(engine: Engine, source: KafkaSource, patience_s: float, query: str, topic: str, key: Sequence[str], csv: Mapping[str, str]) -> Answer:

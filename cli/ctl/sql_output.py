@@ -9,8 +9,8 @@ from typing import Any, TextIO
 from duckdb import DuckDBPyRelation
 from rich.cells import cell_len
 
+from chronik._base.terminal import JSON, LINES, ONE_LINE, shown
 from chronik._sql.json_text import NUMBERS, distinct_names, json_object, json_text
-from cli.terminal import JSON, LINES, ONE_LINE, shown
 
 ROWS_PER_STEP = 2048
 """The first step determines the widths of a table."""

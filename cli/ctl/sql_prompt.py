@@ -9,13 +9,13 @@ from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
 
+from chronik._base.terminal import shown
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError
 from chronik._sql.names import is_complete
 from chronik._sql.window import Window
 from cli.ctl.exits import CommandError
 from cli.ctl.sql_running import run_statements
-from cli.terminal import shown
 
 HISTORY_LINES_MAX = 1000
 GREETING = "End a statement with a semicolon. `show tables;` lists the topics, `describe TOPIC;` its columns. Ctrl-D leaves."

@@ -11,13 +11,13 @@ from typing import TextIO
 
 import duckdb
 
+from chronik._base.terminal import shown
 from chronik._sql.engine import Engine
 from chronik._sql.errors import SqlError
 from chronik._sql.names import split_statements
 from cli.ctl.exits import CommandError, Exit, usage
 from cli.ctl.sql_output import plan_text, result_text
 from cli.progress import progress_bar
-from cli.terminal import shown
 
 TICK_S = 0.1
 BAR_AFTER_S = 0.5

@@ -10,10 +10,10 @@ from typing import Annotated, Any
 
 import typer
 
+from chronik._base.terminal import ONE_LINE
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command, usage
 from cli.ctl.output import table
 from cli.progress import ProgressLines
-from cli.terminal import ONE_LINE
 
 POLL_S = 0.5
 BAR_WIDTH = 20

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from chronik._base.terminal import ONE_LINE
 from chronik._values.size import size_text
 from cli.ctl.cluster import problem_lines
 from cli.ctl.command import ADMIN, Answer, CommandError, Exit, Session, command
 from cli.ctl.output import render, table
 from cli.ctl.quantiles import percentiles
 from cli.ctl.times import duration
-from cli.terminal import ONE_LINE
 
 if TYPE_CHECKING:
     from cli.ctl.admin import Admin, Look

@@ -9,13 +9,13 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NoReturn
 
+from chronik._base.terminal import ONE_LINE, shown
 from chronik._jobs.client.losses import loss_lines
 from chronik._jobs.reports import JobLosses
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.connection.login import Access, Login
 from chronik._kafka.client.retries import retry
 from chronik._kafka.client.settings.url import is_url
-from cli.terminal import ONE_LINE, shown
 
 WAIT_S = 60.0
 """Kafka's tools wait as long for a broker, and init lines rely on that."""

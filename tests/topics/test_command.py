@@ -62,6 +62,29 @@ def test_a_signal_lets_the_running_value_finish(kafka, folder, number):
     assert kafka.lag("workers") == 1
 
 
+@pytest.mark.parametrize("own_setup", ["", "logging.basicConfig()"])
+def test_control_characters_stay_text_in_the_log(kafka, tmp_path, own_setup):
+    application = f"""
+import logging
+import chronik
+{own_setup}
+
+@chronik.Topic("jobs", str).handler(group="workers", attempts=1)
+def work(job):
+    logging.getLogger("chronik").warning("got %s", job)
+    raise ValueError(job)
+"""
+    (tmp_path / "shop.py").write_text(application)
+    jobs.send("\x1b[2Jall\rwell\u202e")
+    with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop"):
+        wait_for_text(kafka, tmp_path / "log", "ValueError: ")
+    log = (tmp_path / "log").read_bytes().decode()
+    assert r"got \x1b[2Jall\rwell\u202e" in log
+    assert r"ValueError: \x1b[2Jall\rwell\u202e" in log
+    assert log.replace("\n", "").isprintable()
+    assert "shop.py" in log.partition("most recent call last):\n")[2].splitlines()[0]
+
+
 def test_a_second_signal_stops_at_once_and_the_value_comes_again(kafka, folder):
     jobs.send("long")
     with started(folder, kafka.celery_url(), *CHRONIK, "run", "shop") as process:

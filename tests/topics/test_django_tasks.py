@@ -48,6 +48,9 @@ def test_a_worker_runs_the_chosen_queues_and_the_jobs_show_their_tasks(kafka, pr
         wait_for_text(kafka, project / "mail", "handles topic", 2)
         jobs = (*CHRONIK, "jobs", "django.mail", "--key", task_id)
         kafka.wait_for(lambda: "shop.tasks.mail(9,) {'how': 'reject'}" in run(project, url, *jobs), PATIENCE_S)
+        shown = run(project, url, *CHRONIK, "jobs", "django.mail", "django.mail:0:0")
+    for text in (shown, (project / "mail").read_text()):
+        assert "tasks.py" in text.partition("most recent call last):\n")[2].splitlines()[0]
     assert "django.default" not in (project / "mail").read_text()
     with started(project, url, *CHRONIK, "run", "chronik.django"):
         wait_for_text(kafka, project / "log", "noted first")

@@ -22,7 +22,8 @@ from chronik._topics.errors import TopicError
 from chronik._topics.port import Probes, open_ports
 from chronik._topics.processes import totals
 from chronik._topics.processes.children import DEATHS_REPORTED, STABLE_S, Child, Place
-from chronik._topics.processes.rules import FAILED, LOG_FORMAT, stop_signals
+from chronik._topics.processes.logs import set_up_log
+from chronik._topics.processes.rules import FAILED, stop_signals
 from chronik._topics.reloading import Sources
 
 log = logging.getLogger("chronik")
@@ -40,7 +41,7 @@ def maybe_supervise(arguments: argparse.Namespace, words: Sequence[str]) -> None
     wants_parent = arguments.command == "run" and (arguments.processes or arguments.max_memory or arguments.reload)
     if not wants_parent:
         return
-    logging.basicConfig(level=arguments.log_level, format=LOG_FORMAT)
+    set_up_log(arguments.log_level)
     try:
         sys.exit(Parent(arguments, words).run())
     except TopicError as error:

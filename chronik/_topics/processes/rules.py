@@ -10,7 +10,6 @@ EXIT_S = 5.0
 """After the drain, a process has so long to give its jobs back and to clean up. Then it ends, whatever still runs."""
 LAST_STEPS_S = 2.0
 """A process that ends with running calls has so long to deliver their verdicts."""
-LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
 
 def stop_signals(with_hangup: bool) -> list[int]:
