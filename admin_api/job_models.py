@@ -29,6 +29,7 @@ class JobTopic(Request):
 class JobFilter(JobScope):
     state: State | None = None
     key: str | None = Field(None, description="The whole key, or the id of a task.")
+    search: Name | None = Field(None, description="A part of the key, of the value, or of a task's name, id or arguments, in any case.")
     exception: Name | None = Field(None, description="The type of the last exception.")
     partition: int | None = Field(None, ge=0, lt=1 << 31)
     offset: int | None = Field(None, ge=0, lt=1 << 62, description="With topic and partition: one job.")
@@ -41,6 +42,7 @@ class JobSearch(JobFilter):
 
 class JobIntent(JobFilter):
     action: Action
+    job: list[Name] = Field([], max_length=200, description="Only these jobs, each as TOPIC:PARTITION:OFFSET.")
 
 
 class JobPlan(Request):
@@ -55,7 +57,7 @@ class JobPlan(Request):
 
 @dataclass(frozen=True, kw_only=True)
 class Job(JobFacts):
-    """A job with its record. Data that is not UTF-8 is in base64; if it names a schema, it is also decoded. `task`: of Celery or Django."""
+    """A job with its record. Data that is not UTF-8 is in base64; if it names a schema, it is also decoded. `task`: of Celery, Django or Taskiq."""
 
     timestamp: int
     headers: list[dict[str, str | None]]
@@ -69,8 +71,13 @@ class Job(JobFacts):
 
 
 class JobPage(BaseModel):
-    """A long search returns short or empty pages. It has ended when `next` is null."""
+    """A long search returns short or empty pages. It has ended when `next` is null.
+
+    `searched`: the jobs that this request has read. `stopped_early`: it has reached its bound, and has left jobs for the later pages to read.
+    """
 
     jobs: list[Job]
     next: str | None
+    searched: int
+    stopped_early: bool
     hidden: list[str]

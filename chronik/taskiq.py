@@ -178,6 +178,8 @@ def _give_back(arrival: asyncio.Task[_Task], arrived: asyncio.Queue[_Task]) -> N
 class _Worker(Worker):
     """Leaves it to `_Starts` to announce a call, because a task may first wait for a place in Taskiq."""
 
+    repeats_failed_jobs = False
+
     async def begin(self, consumer: ShareConsumer, job: Job) -> None:
         _announce.set(partial(super().begin, consumer, job))
 

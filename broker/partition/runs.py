@@ -6,8 +6,8 @@ import sys
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache, lru_cache
 from itertools import compress as selected
 from itertools import islice
 from operator import not_
@@ -91,6 +91,10 @@ def _mark(run: Run) -> int:
     return high << 12 | run.ending << 10 | run.cause << 8 | low
 
 
+def _state_of(mark: int, failure: str, is_later: bool) -> JobState:
+    return Run(0, 1, mark & _FAILURE_BITS, NEVER if is_later else 0, mark >> 8 & 3, failure=failure).state(0)
+
+
 class _Page:
     """Runs in the order of their offsets. `dead`: records with a cause. `parked`: those with neither cause nor time.
 
@@ -140,8 +144,7 @@ class _Page:
         else:
             kinds = Counter(zip(self.marks, self.failures, map(wall_ms.__lt__, self.times), self.lengths, strict=True))
         for (mark, failure, is_later, length), count in kinds.items():
-            example = Run(0, length, mark & _FAILURE_BITS, NEVER if is_later else 0, mark >> 8 & 3, failure=failure)
-            self._tally[example.state(wall_ms), exception_of(failure)] += count * length
+            self._tally[_state_of(mark, failure, is_later), exception_of(failure)] += count * length
         next_due_ms = earliest_ms if are_all_later else min(filter(wall_ms.__lt__, self.times), default=NEVER)
         self.tally_holds = range(wall_ms, next_due_ms)
         return self._tally
@@ -286,6 +289,43 @@ class RunTable:
             page = self._pages[number]
             tally = page.tally(wall_ms, self._times[number])
             yield Section(page.firsts[0], page.firsts[-1] + page.lengths[-1], tally, map(page.run, range(len(page.firsts))))
+
+    def soonest(self, offsets: range, start: tuple[int, int], count: int, wall_ms: int, wants: Callable[[JobState, str], bool]) -> list[Run]:
+        """Return the `count` runs among `offsets` that are due first, from the time and offset in `start` on.
+
+        `wants` chooses by state and failure. Pages are opened in the order of their lowest times, until none can have an earlier run.
+        """
+
+        @cache
+        def is_wanted(mark: int, failure: str, is_later: bool) -> bool:
+            return wants(_state_of(mark, failure, is_later), failure)
+
+        numbers = range(max(bisect_right(self._starts, offsets.start) - 1, 0), bisect_left(self._starts, offsets.stop))
+        best: list[tuple[int, int]] = []
+        last = (NEVER, 0)
+        for lowest_ms, number in sorted((0 if self._pages[number].parked else self._times[number], number) for number in numbers):
+            page = self._pages[number]
+            if (lowest_ms, page.firsts[0]) > last:
+                break
+            if not any(wants(*kind) for kind in page.tally(wall_ms, self._times[number])):
+                continue
+            times = range(start[0], last[0] + 1)
+            for place in selected(range(len(page.times)), map(times.__contains__, page.times)):
+                time_ms = page.times[place]
+                if is_wanted(page.marks[place], page.failures[place], time_ms > wall_ms):
+                    first = page.firsts[place]
+                    stop = min(first + page.lengths[place], offsets.stop)
+                    if max(first, offsets.start) < stop and (time_ms, stop) > start:
+                        best.append((time_ms, first))
+            best = sorted(best)[:count]
+            if len(best) == count:
+                last = best[-1]
+        return [run for _, first in best if (run := self.find(first))]
+
+    def after_pages(self, offset: int, count: int) -> int:
+        """Return the first offset after so many pages from `offset` on, or NEVER if these are the last."""
+        number = max(bisect_right(self._starts, offset) - 1, 0) + count
+        return self._starts[number] if number < len(self._starts) else NEVER
 
     def put(self, run: Run) -> None:
         """Add a run, or replace the one with its first offset."""

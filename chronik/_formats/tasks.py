@@ -1,7 +1,8 @@
-"""Recognizes the tasks of Celery and of Django among records. Of Celery's it reads only the headers: a body may be a pickle."""
+"""Recognizes the tasks of Celery, Django and Taskiq among records. Of Celery's it reads only the headers: a body may be a pickle."""
 
 from __future__ import annotations
 
+import sys
 from typing import Any
 
 import msgspec
@@ -9,7 +10,7 @@ import msgspec
 from chronik._kafka.records.reader import Record
 
 TASK_HEADER = "task"
-"""Both have the name of the task in this header, so that a filter can select it."""
+"""Celery and Django have the name of the task in this header, so that a filter can select it."""
 _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
 
 
@@ -18,6 +19,16 @@ class DjangoCall(msgspec.Struct):
 
     task: str
     """The module and name of the function."""
+    args: list[Any]
+    kwargs: dict[str, Any]
+
+
+class _TaskiqCall(msgspec.Struct):
+    """The value of a record of `chronik.taskiq`, with Taskiq's default serializer."""
+
+    task_id: str
+    task_name: str
+    labels: dict[str, Any]
     args: list[Any]
     kwargs: dict[str, Any]
 
@@ -38,9 +49,10 @@ class _Envelope(msgspec.Struct):
 def task_of(record: Record, characters_max: int) -> dict[str, Any] | None:
     """None for any other record."""
     headers = dict(record.headers)
-    if not headers.get(TASK_HEADER):
-        return None
-    task = _of_celery(headers) if "kombu" in headers else _of_django(record, headers)
+    task = None
+    if headers.get(TASK_HEADER):
+        task = _of_celery(headers) if "kombu" in headers else _of_django(record, headers)
+    task = task or _of_taskiq(record.value or b"")
     if task is None:
         return None
     return {field: content[:characters_max] if isinstance(content, str) else content for field, content in task.items()}
@@ -70,6 +82,35 @@ def _of_django(record: Record, headers: dict[str, bytes | None]) -> dict[str, An
     except _DECODE_ERRORS:
         return None
     return {"name": call.task, "id": _text(record.key), "args": args, "kwargs": kwargs, "eta": "", "retries": 0}
+
+
+def _of_taskiq(value: bytes) -> dict[str, Any] | None:
+    if not value.startswith(b'{"task_id"'):
+        return None
+    try:
+        call = msgspec.json.decode(value, type=_TaskiqCall)
+        args = repr(tuple(call.args))
+        kwargs = repr(call.kwargs)
+    except _DECODE_ERRORS:
+        return None
+    return {"name": call.task_name, "id": call.task_id, "args": args, "kwargs": kwargs, "eta": "", "retries": 0}
+
+
+def searched_parts(record: Record) -> list[bytes]:
+    """Return the parts of a record that a search for jobs looks at. It leaves out the names of fields that all tasks have."""
+    task = task_of(record, sys.maxsize)
+    if task is None:
+        return [record.key or b"", record.value or b""]
+    parts = [record.key or b"", *(task[field].encode(errors="replace") for field in ("name", "id", "args", "kwargs"))]
+    return parts + _celery_arguments(record.value or b"") if "kombu" in dict(record.headers) else parts
+
+
+def _celery_arguments(body: bytes) -> list[bytes]:
+    """The headers have only the beginning of long arguments. A body that is not JSON is searched as it is stored."""
+    try:
+        return [bytes(part) for part in msgspec.json.decode(body, type=list[msgspec.Raw])[:2]]
+    except _DECODE_ERRORS:
+        return [body]
 
 
 def _text(content: bytes | None) -> str:

@@ -94,6 +94,14 @@ def portions(offsets: Iterable[range], size: int) -> Iterator[list[range]]:
         yield part
 
 
+class Soonest(msgspec.Struct, frozen=True):
+    """It asks for the `count` spans that are due first, from the job with `due_ms` and `offset` on. Equal times go by offset."""
+
+    count: int
+    due_ms: int = 0
+    offset: int = 0
+
+
 class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):
     """A job query asks for the jobs of a partition from offset `first` to before `stop` that have one of `states`."""
 
@@ -113,6 +121,8 @@ class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):
     """It asks for the group's open letters in a dead-letter topic."""
     position: bool = False
     """It asks only for `JobAnswer.position`."""
+    soonest: Soonest | None = None
+    """The leader may leave out the other spans that it has read. Nodes of 0.6.0 leave out none, so the client still has to choose."""
 
 
 class JobSpan(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -22,6 +22,7 @@ class JobFacts(RecordPlace):
 
     `exception`: the first line of the last failure. `traceback`: only in the answer about one job.
     `since_ms`: when its worker took it, or when it died. `blocked_by`: the offset of the job that holds its key.
+    `attempts_max`: the limit of the workers that read its topic now, if it is known.
     """
 
     state: State
@@ -33,6 +34,7 @@ class JobFacts(RecordPlace):
     worker: str | None = None
     blocked_by: int | None = None
     letter: RecordPlace | None = None
+    attempts_max: int | None = None
 
 
 @dataclass(frozen=True)

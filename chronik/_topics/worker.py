@@ -20,6 +20,7 @@ from math import inf
 from typing import Any, Protocol, TypeVar
 
 from chronik._clock import monotonic, wall_time
+from chronik._jobs.client.attempts import attempts_mark
 from chronik._jobs.client.labels import member_name, reason_of
 from chronik._jobs.client.provisioning import Provisioner, ensure_topic
 from chronik._jobs.dead_letters import is_for_another_group
@@ -108,13 +109,16 @@ class Worker:
     """
 
     rollout_s = ROLLOUT_S
+    repeats_failed_jobs = True
+    """The attempts of its handler are those of a job, so lists of jobs can show their limit."""
     create_topic = staticmethod(create_topic)
 
     def __init__(self, handler: Handler, hooks: Sequence[Hook] = call_hooks, plan: GroupPlan | None = None) -> None:
         self.handler = handler
         self.plan = plan or handler.group
         """It sets its group up with this."""
-        self.member = member_name(handler.name[:90] + limits_mark(self.plan.limits.values()))
+        attempts = handler.group.attempts if self.repeats_failed_jobs else None
+        self.member = member_name(handler.name[:85] + attempts_mark(attempts) + limits_mark(self.plan.limits.values()))
         """This name in the group shows the other members its limits."""
         self.link = link_to(handler.destination)
         self.state = WorkerState.TAKING

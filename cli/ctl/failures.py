@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from chronik._jobs.client.letters import LetterList
+from chronik._jobs.client.paging import Budget
 from chronik._jobs.client.unfinished import JobList, Selection
 from chronik._jobs.queries import JobState, headline_of
 from chronik._kafka.client.connection.client import Client
@@ -24,13 +25,13 @@ def commonest(client: Client, group: str) -> list[dict[str, Any]]:
 def _retrying(client: Client, group: str) -> Iterator[dict[str, Any]]:
     selection = Selection(frozenset({JobState.RETRYING}))
     for (_, exception), count in JobList(client, group, selection).counts().most_common(EXCEPTIONS_MAX):
-        jobs = JobList(client, group, replace(selection, exception=exception)).page(1, seconds=0).jobs
+        jobs = JobList(client, group, replace(selection, exception=exception)).page(1, budget=Budget(0)).jobs
         yield _row("retrying", exception, count, jobs[0].span.reason if jobs else "")
 
 
 def _dead(client: Client, group: str) -> Iterator[dict[str, Any]]:
     for exception, count in LetterList(client, group, Selection()).counts().most_common(EXCEPTIONS_MAX):
-        letters = LetterList(client, group, Selection(exception=exception)).page(1, seconds=0).letters
+        letters = LetterList(client, group, Selection(exception=exception)).page(1, budget=Budget(0)).letters
         yield _row("dead", exception, count, letters[0].reason if letters else "")
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from chronik._base.terminal import ONE_LINE
 from chronik._formats.json_jobs import job_to_json
 from chronik._jobs.client.listing import STATES, JobRow, JobRows, name_of
+from chronik._jobs.client.paging import SEARCH_JOBS_MAX
 from chronik._jobs.reports import JobFacts, JobSummary
 from chronik._jobs.settings import ALL_TOPICS
 from cli.ctl.exits import Exit
@@ -19,7 +20,7 @@ from cli.ctl.times import duration, show_time
 if TYPE_CHECKING:
     from cli.ctl.registry import Registry
 
-WIDTHS = {"job": 300, "state": 10, "key": 40, "value": 50, "attempt": 10, "when": 60, "worker": 60, "exception": 100}
+WIDTHS = {"job": 300, "state": 10, "key": 40, "value": 70, "attempt": 12, "when": 60, "worker": 60, "exception": 100}
 """The columns of a list, with their most characters."""
 
 
@@ -54,16 +55,21 @@ def listing(group: str, page: JobRows, hidden: list[str], registry: Registry | N
     rows = page.rows if registry is None else _decoded(page.rows, registry)
     jobs = [job_to_json(*row) for row in rows]
     texts = [_texts(row, job["task"]) for row, job in zip(rows, jobs, strict=True)]
-    if not rows:
-        text = ["no jobs match; a key or exception must match as a whole, and finished jobs are not listed"]
+    if not rows and page.stopped_early:
+        text = ["no jobs match so far"]
+    elif not rows:
+        text = ["no jobs match; finished jobs are not listed. --key and --exception must match as a whole, and --search finds a part"]
     elif whole:
         text = _details(rows[0].facts, texts[0])
     else:
         cells = [{name: _cut(own[name], width) for name, width in WIDTHS.items()} for own in texts]
         text = table(cells, {name: name.upper() for name in WIDTHS if any(own[name] for own in cells)})
-    if page.following is not None:
+    if page.stopped_early:
+        text.append(f"The search has stopped after {SEARCH_JOBS_MAX:,} jobs. To go on, add: --start {page.following}")
+    elif page.following is not None:
         text.append(f"These are the first {len(rows)}; --limit shows more.")
-    return unless_hidden(Answer({"group": group, "jobs": jobs, "more": page.following is not None}, text), hidden)
+    progress = {"more": page.following is not None, "next": page.following, "stopped_early": page.stopped_early}
+    return unless_hidden(Answer({"group": group, "jobs": jobs, **progress}, text, Exit.FAILED if page.stopped_early else Exit.OK), hidden)
 
 
 def _decoded(rows: list[JobRow], registry: Registry) -> list[JobRow]:
@@ -81,7 +87,7 @@ def _texts(row: JobRow, task: dict[str, Any] | None) -> dict[str, str]:
         "state": facts.state,
         "key": _text(record.key),
         "value": value,
-        "attempt": str(facts.attempt or ""),
+        "attempt": f"{facts.attempt} of {facts.attempts_max}" if facts.attempts_max else str(facts.attempt or ""),
         "when": _when(facts),
         "worker": facts.worker or "",
         "exception": facts.exception or "",

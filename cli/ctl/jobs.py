@@ -40,7 +40,7 @@ def jobs(
     group: Group,
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[ACTION] [JOB]", help="run-now, cancel, resend or discard; one job, as in orders:0:17.", show_default=False),
+        typer.Argument(metavar="[ACTION] [JOB]...", help="run-now, cancel, resend or discard; jobs, as in orders:0:17.", show_default=False),
     ] = None,
     running: Annotated[bool, typer.Option("--running", help="Jobs that a worker holds.")] = False,
     retrying: Annotated[bool, typer.Option("--retrying", help="Jobs that have failed, and get another attempt.")] = False,
@@ -48,9 +48,11 @@ def jobs(
     waiting: Annotated[bool, typer.Option("--waiting", help="Jobs that wait for a worker, or for their key.")] = False,
     dead: Annotated[bool, typer.Option("--dead", help="Jobs that are given up, and neither resent nor discarded.")] = False,
     key: Annotated[list[str] | None, typer.Option("--key", help="Only this key, or this id of a task.")] = None,
+    search: Annotated[list[str] | None, typer.Option("--search", help="Only jobs with this text in their key, task or value.")] = None,
     topic: Topic = None,
     exception: Annotated[list[str] | None, typer.Option("--exception", help="Only jobs whose last exception has this type.")] = None,
     limit: Annotated[int | None, typer.Option("--limit", help="List at most so many.", min=1, show_default=str(ROWS))] = None,
+    start: Annotated[str, typer.Option("--start", help="Go on where a list has ended, which prints this value.", show_default=False)] = "",
     decode: Annotated[bool, typer.Option("--decode", help="Print keys and values that name a schema of the registry as JSON.")] = False,
     dry_run: DryRun = False,
     force: Force = False,
@@ -58,28 +60,33 @@ def jobs(
 ) -> Answer:
     """Find and repair the jobs of a queue.
 
-    With only a group, it counts jobs and failures. A state, --key or --exception lists jobs, and JOB shows one with its traceback.
+    With only a group, it counts jobs and failures. A state, --search, --key or --exception lists jobs, and JOB shows one with its traceback.
     An ACTION counts the jobs that match, asks, and changes just those.
     """
     from chronik._jobs.client.listing import STATES, JobListing
+    from chronik._jobs.client.paging import SEARCH_JOBS_MAX, Budget
     from cli.ctl import job_output
 
-    action, job = _action_and_job(words or [])
-    if action and limit:
-        raise usage("--limit is for lists, and an action changes all jobs that match; name one job, or use --key")
+    action, names = _action_and_jobs(words or [])
+    job = names[0] if len(names) == 1 else None
+    if action and (limit or start):
+        raise usage("--limit and --start are for lists, and an action changes all jobs that match; name the jobs, or use --key")
     if force and action != "resend":
         raise usage("--force is only for resend")
     flags = {"running": running, "retrying": retrying, "delayed": delayed, "waiting": waiting, "dying": dead, "dead": dead}
     states = tuple(state for state in STATES if flags[state])
-    selection = _selection(job, _single("--topic", topic), _single("--key", key), _single("--exception", exception))
+    selection = _selection(job, _single("--topic", topic), _single("--key", key), _single("--exception", exception), _single("--search", search))
+    budget = Budget(jobs_max=SEARCH_JOBS_MAX) if search else Budget()
     with session.kafka() as client:
         board = JobListing(client, group, selection, states or STATES)
         if action:
-            return _act(session, client, _plan(board, action, job), board.hidden, dry_run, yes, force)
-        if not (states or job or key or exception or limit):
+            plan = _plan_among(board, action, names) if len(names) > 1 else _plan(board, action, job)
+            return _act(session, client, plan, board.hidden, dry_run, yes, force)
+        if not (states or job or key or exception or search or limit or start):
             return job_output.summary(board.summary(), _known_pauses(client, group))
-        page = board.page(limit or ROWS)
-    if job and not page.rows and not board.hidden:
+        with reading("--start"):
+            page = board.page(limit or ROWS, start, budget)
+    if job and not page.rows and not board.hidden and not page.stopped_early:
         raise CommandError(Exit.NOT_FOUND, f"group {group} has no such job at {job}; it may be finished or cancelled")
     return job_output.listing(group, page, board.hidden, session.registry() if decode else None, whole=job is not None)
 
@@ -91,31 +98,35 @@ def _single(flag: str, values: list[str] | None) -> str | None:
     return values[0] if values else None
 
 
-def _action_and_job(words: list[str]) -> tuple[Action | None, str | None]:
+def _action_and_jobs(words: list[str]) -> tuple[Action | None, list[str]]:
     places = [word for word in words if ":" in word]
     actions = [word for word in words if word not in places]
     for word in actions:
         if word not in ACTIONS:
             raise usage(f"'{word}' is neither an action ({', '.join(ACTIONS)}) nor a job, as in orders:0:17; the group comes first")
-    if len(actions) > 1 or len(places) > 1:
-        raise usage("name at most one action and one job; --key and --exception choose several jobs")
-    return cast("Action | None", next(iter(actions), None)), next(iter(places), None)
+    if len(actions) > 1:
+        raise usage("name at most one action")
+    if len(places) > 1 and not actions:
+        raise usage("only an action takes several jobs; show one at a time")
+    return cast("Action | None", next(iter(actions), None)), places
 
 
-def _selection(job: str | None, topic: str | None, key: str | None, exception: str | None) -> Selection:
+def _selection(job: str | None, topic: str | None, key: str | None, exception: str | None, text: str | None) -> Selection:
+    from chronik._formats.json_jobs import containing
     from chronik._jobs.client.listing import read_place
     from chronik._jobs.client.unfinished import Selection
 
-    if "" in (topic, exception):
-        raise usage("--topic and --exception must not be empty; leave them out to choose all")
+    if "" in (topic, exception, text):
+        raise usage("--topic, --exception and --search must not be empty; leave them out to choose all")
     key_bytes = None if key is None else os.fsencode(key)
+    search = None if text is None else containing(text)
     if job is None:
-        return Selection(topic=topic, key=key_bytes, exception=exception)
+        return Selection(topic=topic, key=key_bytes, exception=exception, search=search)
     with reading("JOB"):
         place = read_place(job)
     if topic not in (None, place.topic):
         raise usage(f"the job {job} is not in the topic {topic}; leave out --topic")
-    return Selection(**place._asdict(), key=key_bytes, exception=exception)
+    return Selection(**place._asdict(), key=key_bytes, exception=exception, search=search)
 
 
 def _plan(board: JobListing, action: Action, job: str | None) -> Plan:
@@ -125,6 +136,17 @@ def _plan(board: JobListing, action: Action, job: str | None) -> Plan:
         rows = board.page(1).rows
         state = rows[0].facts.state if rows else "finished or unknown, or does not match the flags"
         raise CommandError(Exit.NOT_FOUND, f"cannot {ACTIONS[action].format(job)}: it is {state}")
+    return plan
+
+
+def _plan_among(board: JobListing, action: Action, names: list[str]) -> Plan:
+    from chronik._jobs.client.listing import name_of, read_place
+
+    with reading("JOB"):
+        plan, others = board.plan_among(action, map(read_place, names))
+    if others and not board.hidden:
+        intent = ACTIONS[action].format(", ".join(map(name_of, others)))
+        raise CommandError(Exit.NOT_FOUND, f"cannot {intent}: finished, in another state, or not matching the flags; no job was changed")
     return plan
 
 

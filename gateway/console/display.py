@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Literal
 from pydantic import BaseModel
 
 from chronik._formats import exact_json
+from chronik._formats.escapes import has_word
 from chronik._formats.json_records import from_json
 from chronik._kafka.records.reader import Record
 from gateway.console.sieve import Sieve
 from gateway.console.views import View, text_of
 from gateway.console.visit import Int, Visit
-from gateway.live.escapes import has_word
 from gateway.live.filters import Clue, Contents, Part
 from gateway.node import Refused
 from gateway.registry.errors import DataError, RegistryError

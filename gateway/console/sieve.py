@@ -6,9 +6,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
+from chronik._formats.escapes import hiding_escapes
 from chronik._kafka.records.reader import OpenBatch, Record, RecordError
 from chronik._kafka.records.record_scan import record_positions, unsigned
-from gateway.live.escapes import hiding_escapes
 from gateway.live.filters import Clue
 
 _TO_ASCII = {"k": "\N{KELVIN SIGN}", "i": "\N{LATIN CAPITAL LETTER I WITH DOT ABOVE}"}

@@ -13,8 +13,8 @@ from typing import Any, Literal, NamedTuple
 
 from chronik._base.patterns import PatternError, compile_pattern, literal
 from chronik._formats import exact_json
+from chronik._formats.escapes import has_word, spellings
 from chronik._kafka.records.reader import Record
-from gateway.live.escapes import has_word, spellings
 from gateway.live.filter_syntax import Condition, FilterError, Member, Term, Word, terms_of
 
 EXPRESSION_BYTES_MAX = 1 << 20

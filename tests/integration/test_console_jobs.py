@@ -1,5 +1,6 @@
 """A developer on call finds and repairs jobs in Chromium, only by what the pages offer."""
 
+import json
 from contextlib import closing
 
 import pytest
@@ -7,6 +8,7 @@ from confluent_kafka import ShareConsumer
 from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
+from chronik._jobs.client.paging import SEARCH_JOBS_MAX
 from chronik._kafka.client.administration import groups, share_groups, topics
 from tests.integration.console import MARKS, opened
 from tests.integration.jobs import APPLICATION, ENVIRONMENT, HOSTILE, client_of, data, send, shop
@@ -47,11 +49,12 @@ def test_failing_jobs_are_found_and_repaired(console, cluster, tmp_path):
         console.act("Discard", within=console.row("orders:0:5"))
         tab(console, "All 7").click()
         expect(console.row("slow")).to_contain_text("bill")
+        expect(console.row("flaky")).to_contain_text("2 of 10")
         expect(page.locator(".chart canvas")).to_be_visible()
         expect(page.locator(".toast")).to_have_count(0)
         console.photograph("jobs all")
 
-        console.fill({"Key or task id": "bob"})
+        console.fill({"Search jobs": "BO"})
         console.button("Find").click()
         expect(console.row("orders:0:")).to_have_count(1)
         console.button("dead").locator("svg").click()  # the click replaces this arrow
@@ -154,6 +157,60 @@ def test_an_action_spares_jobs_that_arrive_after_the_count(console, cluster):
         tab(console, "Running").click()
         expect(console.row("mails:0:30")).to_contain_text("<img src=x onerror=alert(1)>")
         expect(console.page.locator("main img")).to_have_count(0)
+
+
+def test_jobs_are_searched_and_ticked(console, cluster):
+    page = console.page
+    with client_of(cluster) as client:
+        topics.create(client, "letters", 2, 1, {})
+        share_groups.reset(client, "writers", {("letters", 0): 0, ("letters", 1): 0})
+    for hours, name in [(720, "ada"), (1, "bob"), (8760, "cy"), (2, "adam"), (3, "dan"), (4, "eve")]:
+        call = {"task_id": str(hours), "task_name": "shop:send_mail", "labels": {}, "args": [f"{name}@example.com"], "kwargs": {}}
+        send(cluster, "letters", (f"mail-{hours}", json.dumps(call)), delay_ms=3_600_000 * hours)
+
+    def shows(*names):
+        expect(console.row("letters:")).to_contain_text([f"shop:send_mail ('{name}@" for name in names])
+        expect(console.row("letters:")).to_have_count(len(names))
+
+    console.open("groups/writers/delayed")
+    shows("bob", "adam", "dan", "eve", "ada", "cy")
+    for name in ("bob@", "eve@"):
+        console.row(name).get_by_role("checkbox").check()
+    console.photograph("jobs ticked")
+    console.act("Cancel 2 ticked")
+    shows("adam", "dan", "ada", "cy")
+
+    console.fill({"Search jobs": "dan@"})  # without Find
+    console.act("Cancel all matches")
+    shows("adam", "ada", "cy")
+    console.fill({"Search jobs": "ADA"})
+    console.button("Find").click()
+    shows("adam", "ada")
+    console.photograph("jobs search")
+    page.get_by_label("Tick this page").check()
+    console.fill({"Search jobs": "adam"})
+    console.act("Cancel 2 ticked")
+    console.sees("Cancelled 1 job.")
+    console.fill({"Search jobs": ""})
+    shows("ada", "cy")
+
+
+def test_a_search_says_where_it_has_stopped_and_goes_on(console, cluster):
+    with client_of(cluster) as client:
+        topics.create(client, "hay", 1, 1, {})
+        share_groups.reset(client, "farmers", {("hay", 0): 0})
+    send(cluster, "hay", ("first", "needle"), *[("", "")] * (SEARCH_JOBS_MAX + 1_000), ("last", "needle"))
+    console.open("groups/farmers/waiting?search=needle")
+    expect(console.row("hay:0:")).to_contain_text(["first"])
+    console.sees("The search has stopped early")
+    console.photograph("jobs stopped")
+    console.button("Search further").click()
+    expect(console.row("hay:0:")).to_contain_text(["last"])
+
+    first = data(cluster, "jobs farmers --search needle", code=1)
+    rest = data(cluster, f"jobs farmers --search needle --start {first['next']}")
+    assert [([job["key"] for job in one["jobs"]], one["stopped_early"]) for one in (first, rest)] == [(["first"], True), (["last"], False)]
+    assert data(cluster, "jobs farmers cancel --search needle --dry-run")["counted"] == 2
 
 
 def test_a_reset_shows_the_jobs_that_it_keeps_or_cancels(console, cluster):

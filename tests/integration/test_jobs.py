@@ -62,6 +62,8 @@ def test_the_jobs_of_a_handler_are_found_and_repaired(cluster, tmp_path):
         everything = run(cluster, "jobs billing --limit 99")
         assert len(everything.splitlines()) == 9 and all(line.isprintable() for line in everything.splitlines())
         assert "\\x1b[2J" in run(cluster, "jobs billing orders:0:5")
+        assert first["attempts_max"] == 10 and "2 of 10" in run(cluster, "jobs billing --retrying")
+        assert [data(cluster, f"jobs billing {flag} AD")["jobs"] for flag in ("--key", "--search")] == [[], [first, *behind]]
         check_pages(cluster)
 
         assert "would cancel 3 jobs" in run(cluster, "jobs billing cancel --key ada", code=2)
@@ -99,6 +101,9 @@ def test_a_retrying_task_of_celery_runs_now(cluster, tmp_path):
         wait_until("the retry", lambda: "zoe" in run(cluster, "jobs celery.workers --retrying"))
         (job,) = get(cluster, "/admin/jobs?group=celery.workers&key=task-1&state=retrying")["jobs"]
         assert (job["task"]["name"], job["attempt"], job["exception"]) == ("mail", 2, "OSError: no relay")
+        assert job["attempts_max"] is None
+        for text, count in {"ZO": 1, "mai": 1, "sk-1": 1, "callbacks": 0}.items():
+            assert len(get(cluster, f"/admin/jobs?group=celery.workers&search={text}")["jobs"]) == count
         run(cluster, "jobs celery.workers run-now --key task-1 --yes")
         wait_until("the task", (tmp_path / "zoe").exists)
 
@@ -113,6 +118,18 @@ def test_a_plan_changes_only_what_it_has_counted(cluster):
         assert node.post("/admin/jobs/apply", **plan | wrong)[0] == 400
     assert [node.post("/admin/jobs/apply", **plan)[1]["changed"] for _ in range(2)] == [plan["jobs"], 0] == [3, 0]
     assert [one["value"] for one in data(cluster, "jobs planned --waiting")["jobs"]] == ["other"] * 3 + ["new"]
+
+
+def test_an_action_takes_several_jobs(cluster):
+    create_queue(cluster, "picked", "picks")
+    send(cluster, "picks", *[(name, "job") for name in "abcde"])
+    assert "cannot cancel picks:0:9" in run(cluster, "jobs picked cancel picks:0:0 picks:0:9 --yes", code=4)
+    assert data(cluster, "jobs picked cancel picks:0:0 picks:0:2 picks:0:2 --yes")["counted"] == 2
+    plan = get(cluster, "/admin/jobs/plan?group=picked&action=cancel&job=picks:0:0&job=picks:0:4")
+    assert cluster.nodes[1].post("/admin/jobs/apply", **plan)[1]["changed"] == plan["jobs"] == 1
+    assert [one["key"] for one in data(cluster, "jobs picked --waiting")["jobs"]] == ["b", "d"]
+    for rest in ("picks:0:1 picks:0:3", "cancel --search '' --yes", "cancel --start picks:0:3 --yes", "--delayed --start due/x"):
+        run(cluster, f"jobs picked {rest}", code=2)
 
 
 def test_a_mistake_is_an_error(cluster):
@@ -173,6 +190,7 @@ def test_actions_survive_a_killed_leader(cluster):
         held = []
         wait_until("both jobs", lambda: held.extend(consumer.poll(0.5)) or len(held) == 2)
         assert "alert(1)>\\x1b[2J\\u202e" in run(cluster, "jobs survivors --running")
+        assert "1 of 5" in run(cluster, "jobs survivors --running")
         for job in held:
             consumer.acknowledge(job, AcknowledgeType.REJECT)
         consumer.commit_sync()

@@ -77,6 +77,11 @@ def test_keys_and_exceptions_need_the_right_to_read_their_topic(cluster):
         assert [word for word in PRIVATE if word in text] == []
     guess = request(cluster, "viewer", "/admin/jobs/plan?group=billing&action=cancel&key=ada").json()
     assert (guess["jobs"], guess["hidden"]) == (0, ["orders"])
+    for text in ("ada", "typo", "nothing"):
+        page = request(cluster, "viewer", f"/admin/jobs?group=billing&search={text}").json()
+        assert page == {"jobs": [], "next": None, "searched": 0, "stopped_early": False, "hidden": ["dlq.billing", "orders"]}
+        for query in ("cancel", "resend", "cancel&state=delayed", "resend&job=orders:0:3"):
+            assert not request(cluster, "viewer", f"/admin/jobs/plan?group=billing&search={text}&action={query}").json().get("jobs")
     assert request(cluster, None, "/admin/jobs?group=billing").status_code == 401
 
 

@@ -1,10 +1,12 @@
 """The client's list of jobs, on a real node."""
 
 import time
+from math import inf
 from uuid import uuid4
 
 import pytest
 
+from chronik._jobs.client.paging import Budget
 from chronik._jobs.client.requests import send_action
 from chronik._jobs.client.unfinished import BEGINNING, JobList, Selection
 from chronik._jobs.delays import DELIVER_AT
@@ -34,10 +36,10 @@ def backlog(kafka):
         yield client, name
 
 
-def values(backlog, selection, **options):
+def values(backlog, selection, seconds=inf):
     jobs, start, found = JobList(*backlog, selection), BEGINNING, []
     while start is not None:
-        page, start = jobs.page(333, start, **options)
+        page, start = jobs.page(333, start, Budget(seconds))
         found += [int(job.record.value) for job in page]
     return found
 

@@ -1,12 +1,13 @@
 // Views are named in the fragment of the URL, as in #/topics/orders/records?filter=key%3D7. So they also work below a proxy's prefix.
 import { useLayoutEffect, useState } from "preact/hooks";
 
-export type Query = Record<string, string | number | undefined>;
+export type Query = Record<string, string | number | string[] | undefined>;
 type Route = { path: string[]; query: Record<string, string> };
 
 export function withQuery(path: string, query: Query): string {
   const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== "");
-  return given.length ? `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : path;
+  const pairs = given.flatMap(([name, value]) => [value].flat().map((one) => [name, String(one)]));
+  return pairs.length ? `${path}?${new URLSearchParams(pairs)}` : path;
 }
 
 export const link = (...path: (string | number)[]) => `#/${path.map(encodeURIComponent).join("/")}`;

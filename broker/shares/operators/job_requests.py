@@ -21,7 +21,7 @@ from broker.shares.delivery.table import QueueTable
 from broker.shares.reports.job_scan import JobScan
 from broker.shares.reports.unread import has_unread_jobs
 from broker.shares.state.ledger import Ledger
-from chronik._jobs.queries import ACTION_RECORDS_MAX, ActionResult, JobAction, JobAnswer, JobQuery, JobSpan, exception_of, headline_of
+from chronik._jobs.queries import ACTION_RECORDS_MAX, SPANS_MAX, ActionResult, JobAction, JobAnswer, JobQuery, JobSpan, exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 from wal.entry import GroupId
@@ -161,6 +161,8 @@ def checked_partition(image: MetadataImage, topic: TopicImage, index: int, featu
 def check_query(query: JobQuery) -> None:
     if not 0 <= query.first < query.stop or query.spans_max < 0:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "The offsets of a query for jobs must ascend, and no number may be negative.")
+    if query.soonest is not None and not 0 < query.soonest.count <= SPANS_MAX:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"A query must ask for 1 to {SPANS_MAX} of the jobs that are due first.")
 
 
 def check_spans(spans: Spans) -> None:

@@ -14,9 +14,12 @@ from operator import attrgetter
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.runs import Run, Section
 from broker.shares.state.ledger import Ledger
-from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, exception_of
+from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, Soonest, exception_of
 
 SECTIONS_MAX = 40
+"""An answer may go through the runs of so many pages."""
+TALLIES_MAX = 160
+"""It covers so many if their tallies or lowest times are enough for the others."""
 _FIRST = attrgetter("first")
 
 
@@ -38,13 +41,12 @@ class JobScan:
         """The group may get the records below this offset."""
         self._now_ms = now_ms
         self._wall_ms = wall_ms
-        self._sections = list(islice(ledger.waiting.sections(query.first, query.stop, wall_ms), SECTIONS_MAX))
-        may_have_more = len(self._sections) == SECTIONS_MAX
-        self.next_offset = min(self._sections[-1].stop, query.stop) if may_have_more else query.stop
+        self.next_offset = min(ledger.waiting.after_pages(query.first, TALLIES_MAX), query.stop)
         """The client has to go on from this offset."""
 
     def spans(self) -> list[JobSpan]:
-        waiting = (span for section in self._sections for span in self._spans_of(section))
+        soonest = self._query.soonest
+        waiting = self._waiting() if soonest is None else self._soonest(soonest)
         unread = (JobSpan(first, stop, JobState.WAITING, is_unread=True) for first, stop in self._kept.ranges(*self._unread()))
         limit = min(self._query.spans_max, SPANS_MAX)
         spans = list(islice(merge(waiting, self._active(), unread, key=_FIRST), limit))
@@ -58,7 +60,7 @@ class JobScan:
         if unread := self._kept.count(*self._unread()):
             counts[JobState.WAITING, ""] = unread
         spans = self._active()
-        for section in self._sections:
+        for section in self._sections():
             is_covered = self._query.first <= section.first and section.stop <= self.next_offset
             if is_covered:
                 counts.update(section.tally)
@@ -74,11 +76,29 @@ class JobScan:
         first = max(self._query.first, log_start_offset)
         stop = min(self.next_offset, ledger.end_offset)
         unfinished = sum(_shared(run, first, stop) for run in ledger.runs.values())
-        for section in self._sections:
+        for section in self._sections():
             is_covered = first <= section.first and section.stop <= stop
             runs = () if is_covered else ledger.waiting.between(section.first, section.stop)
             unfinished += section.tally.total() if is_covered else sum(_shared(run, first, stop) for run in runs)
         return max(self._kept.count(first, stop) - unfinished, 0)
+
+    def _sections(self) -> Iterator[Section]:
+        return self._ledger.waiting.sections(self._query.first, self.next_offset, self._wall_ms)
+
+    def _waiting(self) -> Iterator[JobSpan]:
+        """Return the spans of the first pages that have any. It lowers `next_offset` to the end of these pages."""
+        sections = list(islice(filter(self._has_matches, self._sections()), SECTIONS_MAX))
+        if len(sections) == SECTIONS_MAX:
+            self.next_offset = min(sections[-1].stop, self.next_offset)
+        return (span for section in sections for span in self._spans_of(section))
+
+    def _soonest(self, wanted: Soonest) -> Iterator[JobSpan]:
+        offsets = range(self._query.first, self.next_offset)
+        runs = self._ledger.waiting.soonest(offsets, (wanted.due_ms, wanted.offset), wanted.count, self._wall_ms, self._wants)
+        return (self._span(run, run.state(self._wall_ms)) for run in sorted(runs, key=_FIRST))
+
+    def _has_matches(self, section: Section) -> bool:
+        return any(self._wants(*kind) for kind in section.tally)
 
     def _wants(self, state: JobState, failure: str) -> bool:
         query = self._query
@@ -96,7 +116,7 @@ class JobScan:
         return JobSpan(first, stop, state, run.deliveries, due_ms, run.failure, member, since_ms)
 
     def _spans_of(self, section: Section) -> Iterator[JobSpan]:
-        if not any(self._wants(*kind) for kind in section.tally):
+        if not self._has_matches(section):
             return
         for run in section.runs:
             state = run.state(self._wall_ms)

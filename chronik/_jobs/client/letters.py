@@ -9,16 +9,18 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from math import inf
+from heapq import merge
 from typing import NamedTuple
 
+from chronik._jobs.client.paging import Budget, Cursor
 from chronik._jobs.client.provisioning import find_topic
-from chronik._jobs.client.records import JobRecords
+from chronik._jobs.client.records import STEP_OFFSETS, JobRecords
 from chronik._jobs.client.requests import Targets, ask, ask_all, check_action, send_action
 from chronik._jobs.client.resending import Resender, Resent, originals
 from chronik._jobs.client.unfinished import BEGINNING, Place, Selection, fill_page, hiding, joined
 from chronik._jobs.dead_letters import COUNT_HEADER, Origin, has_content, is_job_of, origin_of, reason_of, unmarked
 from chronik._jobs.queries import END, SPANS_MAX, JobAnswer, JobQuery, LetterAction, LetterState, letter_exception, portions
+from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import RefusedError, UnsupportedApiError, ignoring
 from chronik._kafka.client.partitions import TopicPartition
@@ -81,19 +83,62 @@ class LetterList:
                 counts.update(letter_exception(one.reason) for one in self._from_origin(tp, records))
         return counts
 
-    def page(self, size: int, start: Place = BEGINNING, seconds: float = inf) -> LetterPage:
-        """Return up to `size` letters from `start` on. After `seconds` it returns what it has."""
-        return LetterPage(*fill_page(self._search(start), lambda letter: letter.place, size, seconds))
+    def page(self, size: int, start: Place = BEGINNING, budget: Budget | None = None) -> LetterPage:
+        """Return up to `size` letters from `start` on, in the order of their places."""
+        budget = budget or Budget()
+        return LetterPage(*fill_page(self._search(start, budget), lambda letter: letter.place, size, budget))
+
+    def newest(self, size: int, start: Cursor, budget: Budget) -> tuple[list[Letter], Cursor | None]:
+        """Return up to `size` letters, the newest first, and the start of the next page. Later pages leave out the letters that have come since."""
+        letters: list[Letter] = []
+        with hiding(self.topic, self.hidden_topics, is_named=self._places.topic is not None):
+            tps = self._partitions(BEGINNING)
+            stops = list_offsets(self._client, dict.fromkeys(tps, LATEST)) if start.stops is None else dict(start.stops)
+            streams = [self._backwards(tp, stops[tp], size + 1) for tp in tps if tp in stops]
+            for _, place, letter in merge(*streams, reverse=True):
+                is_full = letter is not None and len(letters) == size
+                if is_full or budget.is_spent:
+                    budget.has_stopped = not is_full
+                    return letters, Cursor(stops=stops)
+                budget.spend(1)
+                stops[place[:2]] = place.offset
+                if letter is not None:
+                    letters.append(letter)
+        return letters, None
 
     def targets(self) -> list[Targets]:
         """Return all letters, for `resend` and `discard`. So an action changes only what was counted."""
         found = (Targets(tp[0], answer.topic_id, tp[1], joined(self._offsets(tp, answer))) for tp, answer in self._answers(BEGINNING))
         return [one for one in found if one.offsets]
 
-    def _search(self, start: Place) -> Iterator[tuple[list[Letter], Place]]:
+    def _search(self, start: Place, budget: Budget) -> Iterator[tuple[list[Letter], Place]]:
         for tp, answer in self._answers(start):
             for records, reached in _read(self._client, tp, answer):
+                budget.spend(len(records))
                 yield self._matches(tp, records), Place(*tp, reached)
+
+    def _backwards(self, tp: TopicPartition, stop: int, step: int) -> Iterator[tuple[int, Place, Letter | None]]:
+        """Yield time and place of each open letter below `stop`, with the letter if it matches. It reads `step` at first, and then more at once."""
+        near = max(stop - STEP_OFFSETS, 0)
+        for offsets in (range(near, stop), range(near)):
+            for answer in self._answers_backwards(tp, offsets):
+                spans = [range(span.first, span.stop) for span in answer.spans]
+                while spans:
+                    reader = JobRecords(self._client, tp, answer)
+                    records = [record for span in _take_last(spans, step) for found, _ in reader.read(span.start, span.stop) for record in found]
+                    letters = {letter.place.offset: letter for letter in self._matches(tp, records)}
+                    yield from ((record.timestamp, Place(*tp, record.offset), letters.get(record.offset)) for record in reversed(records))
+                    step = min(4 * step, STEP_OFFSETS)
+
+    def _answers_backwards(self, tp: TopicPartition, offsets: range) -> Iterator[JobAnswer]:
+        """A leader answers from the lowest offset on. Halving what an answer has left reaches the end in a few queries."""
+        if offsets:
+            query = JobQuery(*tp, offsets.start, offsets.stop, exception=self._wanted.exception, letters=True)
+            answer = ask(self._client, self._group, query)
+            middle = (answer.next_offset + offsets.stop) // 2
+            yield from self._answers_backwards(tp, range(middle, offsets.stop))
+            yield from self._answers_backwards(tp, range(answer.next_offset, middle))
+            yield answer
 
     def _answers(self, start: Place, spans_max: int = SPANS_MAX) -> Iterator[tuple[TopicPartition, JobAnswer]]:
         offset = self._places.offset
@@ -111,7 +156,7 @@ class LetterList:
         return [tp for tp in tps if tp >= start[:2] and self._places.partition in (None, tp[1])]
 
     def _offsets(self, tp: TopicPartition, answer: JobAnswer) -> Iterator[range]:
-        if self._wanted.key is None and not self._filters_origins:
+        if not (self._wanted.needs_records or self._filters_origins):
             yield from (range(span.first, span.stop) for span in answer.spans)
             return
         for records, _ in _read(self._client, tp, answer):
@@ -135,7 +180,7 @@ class LetterList:
             is_stored = letter.origin in jobs and is_job_of(marked[letter.place.offset], jobs[letter.origin])
             return replace(letter, record=jobs[letter.origin]) if is_stored else letter
 
-        return [one for one in map(completed, letters) if self._wanted.key in (None, one.record.key)]
+        return [one for one in map(completed, letters) if self._wanted.admits(one.record)]
 
     def _originals(self, origins: list[Origin]) -> dict[Origin, Record]:
         jobs: dict[Origin, Record] = {}
@@ -197,10 +242,22 @@ def has_states(client: Client, group: str) -> bool:
 
 
 def _read(client: Client, tp: TopicPartition, answer: JobAnswer) -> Iterator[tuple[list[Record], int]]:
-    """Yield the letters of each batch, and the offset after them."""
+    """Yield the letters of each step, and the offset after them."""
     records = JobRecords(client, tp, answer)
     for span in answer.spans:
-        yield from records.read(span)
+        yield from records.read(span.first, span.stop)
+
+
+def _take_last(spans: list[range], count: int) -> list[range]:
+    """Remove and return the last `count` offsets."""
+    taken: list[range] = []
+    while spans and count:
+        span = spans.pop()
+        if len(span) > count:
+            spans.append(span[:-count])
+        taken.append(span[-count:])
+        count -= len(taken[-1])
+    return taken[::-1]
 
 
 def _still_open(client: Client, group: str, target: Targets) -> Iterator[list[Record]]:

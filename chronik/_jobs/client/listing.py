@@ -7,13 +7,16 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import cached_property
-from math import inf
 from typing import Any, NamedTuple, get_args
 
+from chronik._jobs.client.attempts import AttemptLimits
 from chronik._jobs.client.letters import Letter, LetterList, has_states
+from chronik._jobs.client.paging import Budget, Cursor
 from chronik._jobs.client.plans import ACTS_ON, Plan
+from chronik._jobs.client.requests import Targets
 from chronik._jobs.client.unfinished import BEGINNING, JobList, ListedJob, Place, Selection
 from chronik._jobs.queries import JobState, headline_of
 from chronik._jobs.reports import Action, JobFacts, JobFailure, JobSummary, RecordPlace, State
@@ -27,7 +30,11 @@ from chronik._kafka.records.reader import Record
 STATES: tuple[State, ...] = get_args(State)
 EXAMPLES_MAX = 10
 EXAMPLE_S = 0.2
-_AMONG_LETTERS = "dead/"
+_BY_DUE_TIME = {"retrying", "delayed"}
+_SOONEST = "due/"
+_NEWEST = "newest/"
+_OLDEST = "dead/"
+"""The start of a page begins with its order. Only a node of 0.6.0 begins a list of letters with the oldest."""
 _PLACE = re.compile(r"([^:]*):([0-9]{1,9}):([0-9]{1,18})")
 
 
@@ -42,6 +49,8 @@ class JobRows(NamedTuple):
     rows: list[JobRow]
     following: str | None
     """It is the `start` of the next page, and None after the last."""
+    stopped_early: bool = False
+    """The budget has ended the search, so jobs that were not read may belong on this page."""
 
 
 def name_of(place: Place | RecordPlace) -> str:
@@ -86,7 +95,7 @@ class JobListing:
         self._lists: list[JobList | LetterList] = []
         self._topics = self._find_topics()
         if selection.topic is not None:
-            self._check_topic(selection.topic)
+            self._check_place(selection.topic, selection.partition or 0)
 
     @property
     def hidden(self) -> list[str]:
@@ -114,30 +123,63 @@ class JobListing:
         ]
         return JobSummary(self._group, self._topics, states, failures, self.hidden)
 
-    def page(self, size: int, start: str = "", seconds: float = inf) -> JobRows:
-        """Return unfinished jobs in the order of their places, then dead ones. Each of the two searches stops after `seconds`."""
-        place = read_place(start.removeprefix(_AMONG_LETTERS)) if start else BEGINNING
-        rows: list[JobRow] = []
-        if self._states != ("dead",) and not start.startswith(_AMONG_LETTERS):
-            jobs, following = self._jobs(self._states).page(size, place, seconds)
-            rows = [self._job_row(job) for job in jobs]
-            if following is not None:
-                return JobRows(rows, name_of(following))
-            place = BEGINNING
-        is_found = bool(rows) and self._selection.offset is not None
-        if is_found or "dead" not in self._states:
+    def page(self, size: int, start: str = "", budget: Budget | None = None) -> JobRows:
+        """Return unfinished jobs, and then dead ones with the newest first.
+
+        A list of only delayed and retrying jobs begins with the one that is due next. Any other has the order of their places.
+        """
+        budget = budget or Budget()
+        is_one_job = self._selection.offset is not None
+        if start.startswith((_NEWEST, _OLDEST)) or self._states == ("dead",):
+            return self._dead_page([], size, start, budget)
+        is_by_due_time = _BY_DUE_TIME.issuperset(self._states) and not is_one_job
+        if is_by_due_time and (not start or start.startswith(_SOONEST)):
+            jobs, cursor = self._jobs(self._states).soonest(size, Cursor.unpack(start.removeprefix(_SOONEST)), budget)
+            return JobRows(list(map(self._job_row, jobs)), None if cursor is None else _SOONEST + cursor.packed(), budget.has_stopped)
+        jobs, following = self._jobs(self._states).page(size, read_place(start) if start else BEGINNING, budget)
+        rows = [self._job_row(job) for job in jobs]
+        if following is not None and not (rows and is_one_job):
+            return JobRows(rows, name_of(following), budget.has_stopped)
+        if (rows and is_one_job) or "dead" not in self._states:
             return JobRows(rows, None)
-        letters, following = self._letters().page(size - len(rows), place, seconds)
-        rows += map(self._letter_row, letters)
-        return JobRows(rows, None if following is None else _AMONG_LETTERS + name_of(following))
+        return self._dead_page(rows, size, "", budget)
+
+    def _dead_page(self, rows: list[JobRow], size: int, start: str, budget: Budget) -> JobRows:
+        """Fill a page that begins with `rows`."""
+        found = self._letters()
+        is_one_letter = self._selection.offset is not None and self._selection.topic == found.topic
+        if is_one_letter or start.startswith(_OLDEST):
+            letters, place = found.page(size - len(rows), read_place(start.removeprefix(_OLDEST)) if start else BEGINNING, budget)
+            following = None if place is None or is_one_letter else _OLDEST + name_of(place)
+        else:
+            letters, cursor = found.newest(size - len(rows), Cursor.unpack(start.removeprefix(_NEWEST)), budget)
+            following = None if cursor is None else _NEWEST + cursor.packed()
+        return JobRows([*rows, *map(self._letter_row, letters)], following, budget.has_stopped and following is not None)
 
     def plan(self, action: Action) -> Plan:
-        """Find the jobs that an action would change."""
+        """Find the jobs that an action would change. It searches them all, however long that takes."""
+        return Plan(self._group, action, self._targets(action))
+
+    def plan_among(self, action: Action, places: Iterable[Place]) -> tuple[Plan, list[Place]]:
+        """Return the plan for those of these jobs that match, and the places of the others."""
+        targets: list[Targets] = []
+        others: list[Place] = []
+        for place in dict.fromkeys(places):
+            if self._selection.topic not in (None, place.topic) or self._selection.partition is not None:
+                raise ValueError(f"the job {name_of(place)} has its own topic and partition; leave them out")
+            self._check_place(place.topic, place.partition)
+            found = self._targets(action, **place._asdict())
+            targets += [one for one in found if one not in targets]  # a dead job has two places
+            if not found:
+                others.append(place)
+        return Plan(self._group, action, targets), others
+
+    def _targets(self, action: Action, **narrower: Any) -> list[Targets]:
         states = tuple(state for state in ACTS_ON[action] if state in self._states)
         if not states:
             raise ValueError(f"{action} is for jobs that are {' or '.join(ACTS_ON[action])}, not {' or '.join(self._states)}")
-        found = self._letters() if "dead" in states else self._jobs(states)
-        return Plan(self._group, action, found.targets())
+        found = self._letters(**narrower) if "dead" in states else self._jobs(states, **narrower)
+        return found.targets()
 
     def _find_topics(self) -> list[str]:
         """A deleted group has open letters if their topic was away at the time, or if a release before 0.7.0 has deleted it."""
@@ -150,14 +192,14 @@ class JobListing:
                 raise
             return []
 
-    def _check_topic(self, topic: str) -> None:
+    def _check_place(self, topic: str, partition: int) -> None:
         """A topic that the group no longer reads may still have letters."""
         if topic not in self._topics:
             letters = LetterList(self._client, self._group, Selection(topic=topic))
             if topic != letters.topic and not letters.page(1).letters:
                 raise foreign_topic(self._group, topic, self._topics)
-        elif (self._selection.partition or 0) >= len(self._client.topic(topic).partitions):
-            raise RefusedError(f"topic {topic}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"it has no partition {self._selection.partition}")
+        elif partition >= len(self._client.topic(topic).partitions):
+            raise RefusedError(f"topic {topic}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"it has no partition {partition}")
 
     def _jobs(self, states: tuple[State, ...], **narrower: Any) -> JobList:
         unfinished = frozenset(JobState(state) for state in states if state != "dead")
@@ -172,28 +214,36 @@ class JobListing:
 
     def _example(self, exception: str, states: tuple[State, ...]) -> str:
         if states == ("dead",):
-            reasons = [letter.reason for letter in self._letters(exception=exception).page(1, seconds=EXAMPLE_S).letters]
+            reasons = [letter.reason for letter in self._letters(exception=exception).page(1, budget=Budget(EXAMPLE_S)).letters]
         else:
-            reasons = [job.span.reason for job in self._jobs(states, exception=exception).page(1, seconds=EXAMPLE_S).jobs]
+            reasons = [job.span.reason for job in self._jobs(states, exception=exception).page(1, budget=Budget(EXAMPLE_S)).jobs]
         return headline_of(reasons[0]) if reasons else exception
 
     @cached_property
-    def _workers(self) -> dict[str, str]:
-        """Return names for the random member ids of Kafka's clients. Chronik's ids have host, process and handler, with colons.
-
-        A broker describes members only to a user who may describe all their topics.
-        """
+    def _members(self) -> list[dict[str, Any]]:
+        """A broker describes members only to a user who may describe all their topics."""
         found: dict[str, Any] = {}
         with ignoring(*DENIED):
             found = describe_members(self._client, self._group) or {}
-        return {one["member"]: f"{one['client']} ({one['host'].lstrip('/')})" for one in found.get("members", ()) if ":" not in one["member"]}
+        return list(found.get("members", ()))
+
+    @cached_property
+    def _workers(self) -> dict[str, str]:
+        """Return names for the random member ids of Kafka's clients. Chronik's ids have host, process and handler, with colons."""
+        return {one["member"]: f"{one['client']} ({one['host'].lstrip('/')})" for one in self._members if ":" not in one["member"]}
+
+    @cached_property
+    def _limits(self) -> AttemptLimits:
+        return AttemptLimits(self._client, self._group, self._members)
 
     def _job_row(self, job: ListedJob) -> JobRow:
         span = job.span
+        attempt = job.attempt - 1 if span.state == JobState.DYING else job.attempt
         facts = JobFacts(
             *job.place,
             state=span.state.value,
-            attempt=job.attempt - 1 if span.state == JobState.DYING else job.attempt,
+            attempt=attempt,
+            attempts_max=self._limits.of(job.place.topic, job.record, attempt),
             exception=headline_of(span.reason) or None,
             traceback=self._traceback(span.reason),
             since_ms=span.since_ms or None,
@@ -208,6 +258,7 @@ class JobListing:
             *letter.origin[:3],
             state="dead",
             attempt=letter.attempts or None,
+            attempts_max=self._limits.of(letter.origin.topic, letter.record, letter.attempts),
             exception=headline_of(letter.reason) or None,
             traceback=self._traceback(letter.reason),
             since_ms=letter.time_ms,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from chronik._jobs.client.listing import JobListing
+from chronik._jobs.client.paging import Budget
 from chronik._jobs.client.unfinished import Place, Selection
 from chronik._kafka.client.administration import groups, share_groups
 from chronik._kafka.client.connection.client import Client
@@ -30,7 +31,7 @@ def _in_queue(client: Client, group: str, place: Place) -> dict[str, Any]:
     if place[:2] not in share_groups.positions(client, group):
         return {"state": "unread"}
     board = JobListing(client, group, Selection(**place._asdict()))
-    rows, following = board.page(1, seconds=SEARCH_S)
+    rows, following, _ = board.page(1, budget=Budget(SEARCH_S))
     if rows:
         return {"state": rows[0].facts.state, "job": rows[0].facts}
     if board.hidden:

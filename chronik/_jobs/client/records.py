@@ -1,14 +1,14 @@
-"""Reads the records of scattered jobs, and parses only the batches that contain one."""
+"""Reads the records of scattered jobs, and parses no others."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterator
-from operator import attrgetter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 from chronik._clock import monotonic
-from chronik._jobs.queries import END, JobAnswer, JobSpan
+from chronik._jobs.queries import END, JobAnswer
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import FetchOptions
 from chronik._kafka.client.consuming.fetcher import Fetcher
@@ -16,10 +16,12 @@ from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.records.reader import Record, RecordError, read_batch
+from chronik._kafka.records.reader import OpenBatch, Record, RecordError
+from chronik._kafka.records.record_scan import record_positions
 
 FETCH_BYTES = 128 << 10
-_OFFSET = attrgetter("offset")
+STEP_OFFSETS = 500
+"""A search can stop after so many, also within a large batch."""
 
 
 class JobRecords:
@@ -32,23 +34,21 @@ class JobRecords:
         self._tp = tp
         self._batches: deque[tuple[int, memoryview | None]] = deque()
         """It has the unread batches of the last fetch, each with the offset after it."""
-        self._records: list[Record] = []
-        """They are from the batch that ends before `_stop`."""
+        self._batch = _Batch(None)
+        """It ends before `_stop`."""
         self._stop = 0
 
-    def read(self, span: JobSpan) -> Iterator[tuple[list[Record], int]]:
-        """Yield the span's records batch by batch, each time with the offset at which to go on."""
-        first = span.first
-        while first < span.stop:
+    def read(self, first: int, stop: int) -> Iterator[tuple[list[Record], int]]:
+        """Yield the records from `first` to before `stop` in steps, each time with the offset at which to go on."""
+        while first < stop:
             while self._stop <= first:
                 if not self._batches:
                     self._fetch(first)
                 self._stop, batch = self._batches.popleft()
-                self._records = [] if batch is None or self._stop <= first else _parsed(batch, range(first, self._stop))
-            low = bisect_left(self._records, first, key=_OFFSET)
-            high = bisect_left(self._records, span.stop, key=_OFFSET)
-            first = min(self._stop, span.stop)
-            yield self._records[low:high], first
+                self._batch = _Batch(None if self._stop <= first else batch)
+            reached = min(self._stop, stop, first + STEP_OFFSETS if self._batch.exists else stop)
+            yield self._batch.records(first, reached), reached
+            first = reached
 
     def _fetch(self, offset: int) -> None:
         """A broker answers without records while it waits for a slow disk or bucket."""
@@ -65,9 +65,38 @@ class JobRecords:
                     self._batches.extend(committed_batches(found))
 
 
-def _parsed(batch: memoryview, offsets: range) -> list[Record]:
-    """The jobs of a damaged batch have no content, but can still be cancelled."""
-    try:
-        return list(read_batch(batch))
-    except RecordError:
-        return [Record(offset, -1, None, None) for offset in offsets]
+class _Batch:
+    """Finds records by their offsets. The jobs of a damaged batch have no content, but can still be cancelled."""
+
+    def __init__(self, data: memoryview | None) -> None:
+        self.exists = data is not None
+        self._opened: OpenBatch | None = None
+        self._positions: list[int] = []
+        self._offsets: Sequence[int] = ()
+        if data is not None:
+            with suppress(ValueError, IndexError):
+                opened = OpenBatch(data)
+                self._positions = record_positions(opened.data, opened.count)[:-1]
+                self._offsets = _offsets_of(opened, self._positions)
+                self._opened = opened
+
+    def records(self, first: int, stop: int) -> list[Record]:
+        if self._opened is None:
+            return _without_content(first, stop) if self.exists else []
+        positions = self._positions[bisect_left(self._offsets, first) : bisect_left(self._offsets, stop)]
+        try:
+            return list(map(self._opened.record_at, positions))
+        except RecordError:
+            return _without_content(first, stop)
+
+
+def _offsets_of(batch: OpenBatch, positions: list[int]) -> Sequence[int]:
+    """Only compaction leaves gaps between the records of a batch."""
+    if not positions:
+        return ()
+    offsets = range(batch.offset_at(positions[0]), batch.offset_at(positions[-1]) + 1)
+    return offsets if len(offsets) == len(positions) else list(map(batch.offset_at, positions))
+
+
+def _without_content(first: int, stop: int) -> list[Record]:
+    return [Record(offset, -1, None, None) for offset in range(first, stop)]

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from chronik._clock import monotonic
 from chronik._jobs.client.letters import LetterList
+from chronik._jobs.client.paging import Budget
 from chronik._jobs.client.unfinished import BEGINNING, JobList, Place, Selection
 from chronik._jobs.record_ids import id_of
 from chronik._kafka.client.administration import share_groups
@@ -80,7 +81,7 @@ def _unfinished_jobs(client: Client, source: Source) -> Iterator[list[str]]:
     jobs = JobList(client, source.group, Selection(topic=source.topic))
     start: Place | None = BEGINNING
     while start is not None:
-        page, start = jobs.page(PAGE_IDS, start, PAGE_S)
+        page, start = jobs.page(PAGE_IDS, start, Budget(PAGE_S))
         yield [id_of(job.record, job.place.topic, job.place.partition) for job in page]
 
 
@@ -88,7 +89,7 @@ def _open_letters(client: Client, source: Source) -> Iterator[list[str]]:
     letters = LetterList(client, source.group, Selection(topic=source.topic))
     start: Place | None = BEGINNING
     while start is not None:
-        page, start = letters.page(PAGE_IDS, start, PAGE_S)
+        page, start = letters.page(PAGE_IDS, start, Budget(PAGE_S))
         yield [id_of(letter.record, letter.origin.topic, letter.origin.partition) for letter in page]
     if letters.hidden_topics:
         raise TopicError(f"its dead letters cannot be listed without the right to READ the topic {min(letters.hidden_topics)}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from datetime import datetime
 
+from chronik._jobs.client.attempts import attempts_mark
 from chronik._jobs.client.labels import member_name
 from chronik._jobs.dead_letters import RESENT_FOR
 from chronik._kafka.client.connection.client import Client
@@ -58,7 +59,7 @@ class TickingWorker(ScheduleWorker):
     def __init__(self, handler: Handler) -> None:
         super().__init__(handler)
         rule = rules[handler]
-        self.member = member_name(handler.name[:75] + rule_mark(rule.text) + service_mark(handler.function))
+        self.member = member_name(handler.name[:70] + attempts_mark(handler.group.attempts) + rule_mark(rule.text) + service_mark(handler.function))
         self._schedule = Schedule(handler.topic, rule, self.member)
         self.parts.append(self._schedule)
 

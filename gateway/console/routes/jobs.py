@@ -10,10 +10,11 @@ from fastapi import APIRouter, Query, Response
 
 from admin_api.job_models import JobFilter, JobIntent, JobPlan, JobScope, JobSearch, JobTopic
 from chronik._formats import exact_json
-from chronik._formats.json_jobs import job_to_json
+from chronik._formats.json_jobs import containing, job_to_json
 from chronik._jobs.client import letters
-from chronik._jobs.client.listing import STATES, JobListing
+from chronik._jobs.client.listing import STATES, JobListing, read_place
 from chronik._jobs.client.losses import topic_losses
+from chronik._jobs.client.paging import SEARCH_JOBS_MAX, Budget
 from chronik._jobs.client.pausing import set_paused
 from chronik._jobs.client.plans import Plan
 from chronik._jobs.client.provisioning import find_topic
@@ -31,6 +32,9 @@ from gateway.node import Refused
 routes = APIRouter()
 admin_routes = APIRouter()
 
+LIST_JOBS_MAX = 10_000
+"""A page without a search reads at most so many jobs. It has to read those that no leader has, to see which are delayed."""
+
 
 class EditedLetter(NewRecord):
     letter: Stored
@@ -38,14 +42,18 @@ class EditedLetter(NewRecord):
 
 def _board(visit: Visit, wanted: JobFilter) -> JobListing:
     key = None if wanted.key is None else wanted.key.encode()
-    selection = Selection(topic=wanted.topic, partition=wanted.partition, offset=wanted.offset, key=key, exception=wanted.exception)
+    search = None if wanted.search is None else containing(wanted.search)
+    selection = Selection(topic=wanted.topic, partition=wanted.partition, offset=wanted.offset, key=key, exception=wanted.exception, search=search)
     return JobListing(visit.client, wanted.group, selection, (wanted.state,) if wanted.state else STATES)
 
 
 def _page(visit: Visit, search: JobSearch, show: Callable[[JobFacts, Record], dict[str, Any]]) -> dict[str, Any]:
     board = _board(visit, search)
-    rows, following = board.page(search.limit, search.start, SEARCH_S)
-    return {"jobs": [show(*row) for row in rows], "next": following, "hidden": board.hidden}
+    is_search = (search.key, search.search, search.offset) != (None, None, None)
+    budget = Budget(SEARCH_S, SEARCH_JOBS_MAX if is_search else LIST_JOBS_MAX)
+    page = board.page(search.limit, search.start, budget)
+    progress = {"next": page.following, "searched": budget.searched, "stopped_early": page.stopped_early}
+    return {"jobs": [show(*row) for row in page.rows], **progress, "hidden": board.hidden}
 
 
 @routes.get("/jobs")
@@ -77,7 +85,7 @@ def losses(visit: Reading, wanted: Annotated[JobTopic, Query()]) -> Response:
 @admin_routes.get("/jobs/plan")
 def plan(visit: Reading, intent: Annotated[JobIntent, Query()]) -> JobPlan:
     board = _board(visit, intent)
-    found = board.plan(intent.action)
+    found = board.plan_among(intent.action, map(read_place, intent.job))[0] if intent.job else board.plan(intent.action)
     return JobPlan(group=found.group, action=found.action, jobs=found.size, hidden=board.hidden, plan=found.packed())
 
 

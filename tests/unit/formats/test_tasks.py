@@ -1,7 +1,11 @@
 """Any producer can write what looks like a task of Celery or Django, so none of that may break the list of records."""
 
-import pytest
+import json
 
+import pytest
+from taskiq import InMemoryBroker, TaskiqMessage
+
+from chronik._formats.json_jobs import containing
 from chronik._formats.tasks import task_of
 from chronik._kafka.records.reader import Record
 
@@ -30,3 +34,19 @@ def test_a_task_of_django_has_its_name_id_and_arguments():
 @pytest.mark.parametrize("value", [b"\xff", b'{"task": "cleanup"}', b'{"task": "a", "kwargs": {}, "args":' + b"[" * 100_000], ids=range(3))
 def test_another_value_makes_no_task_of_django(value):
     assert task_of(record(task=b"cleanup")._replace(value=value), 100) is None
+
+
+def test_a_task_of_taskiq_has_its_name_id_and_arguments():
+    message = TaskiqMessage(task_id="17", task_name="shop:mail", labels={}, args=["jürgen"], kwargs={})
+    stored = record()._replace(value=InMemoryBroker().formatter.dumps(message).message)
+    assert task_of(stored, 100) == {"name": "shop:mail", "id": "17", "args": "('jürgen',)", "kwargs": "{}", "eta": "", "retries": 0}
+    assert [containing(text)(stored) for text in ("JÜR", "p:ma", "labels")] == [True, True, False]
+
+
+@pytest.mark.parametrize(
+    ("text", "matches"), [("shop.MA", True), ("id-1", True), ("jürgen@", True), ("'ada", True), ("chain", False), ("argsrepr", False)]
+)
+def test_a_search_finds_the_name_id_and_arguments_of_celery(text, matches):
+    body = json.dumps([["ada"], {"copy": "jürgen@example.com"}, {"chain": None}]).encode()
+    stored = record(task=b"shop.mail", id=b"id-17", kombu=b"""{"headers": {"argsrepr": "('ada',)", "kwargsrepr": "{...}"}}""")
+    assert containing(text)(stored._replace(value=body)) == matches

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from chronik._jobs.delays import DELIVER_AT
-from chronik._jobs.queries import END, FAILURE_HEADER, JobState
+from chronik._jobs.queries import END, FAILURE_HEADER, JobState, Soonest
 from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import Verdict
@@ -33,6 +33,20 @@ def listed(bench, **fields):
     pairs = [(offset, span) for answer in answers(bench, **fields) for span in answer.spans for offset in range(span.first, span.stop)]
     assert [offset for offset, _ in pairs] == sorted(dict(pairs))
     return dict(pairs)
+
+
+def check_soonest(bench, spans, random):
+    """Each answer has the first jobs of the offsets that it covers, and few others."""
+    states = frozenset(random.sample([JobState.DELAYED, JobState.RETRYING], random.randint(1, 2)))
+    exception = random.choice([None, None, "OSError"])
+    known = {offset: span for offset, span in spans.items() if not span.is_unread}
+    ranks = sorted((one.due_ms, offset) for offset, one in known.items() if one.state in states and one.reason.startswith(exception or ""))
+    start = random.choice([(0, 0), *ranks])
+    count = random.randint(1, 3)
+    found = listed(bench, states=states, exception=exception, soonest=Soonest(count, *start))
+    chosen = sorted((span.due_ms, offset) for offset, span in found.items() if not span.is_unread)
+    assert set(chosen) <= set(ranks)
+    assert [rank for rank in chosen if rank >= start][:count] == [rank for rank in ranks if rank >= start][:count]
 
 
 def counted(bench):
@@ -78,7 +92,7 @@ def act(bench, model, member, random):
         case "send":
             new = range(model.end, model.end + 6)
             model.later.update(random.sample(new, 3))
-            times = {offset: b"%d" % (bench.wall_ms + DAY_MS + random.randrange(2)) for offset in model.later.intersection(new)}
+            times = {offset: b"%d" % (bench.wall_ms + DAY_MS + 60_000 * random.randrange(-1, 2)) for offset in model.later.intersection(new)}
             bench.produce(len(new), {offset - new.start: [(DELIVER_AT, time)] for offset, time in times.items()}, key=None)
             model.open.update(new)
             model.end = new.stop
@@ -111,6 +125,7 @@ def act(bench, model, member, random):
 def test_lists_and_actions_agree_with_a_model(seed, monkeypatch):
     monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 4)
     monkeypatch.setattr("broker.shares.reports.job_scan.SECTIONS_MAX", 3)
+    monkeypatch.setattr("broker.shares.reports.job_scan.TALLIES_MAX", 5)
     monkeypatch.setattr("broker.shares.state.ledger.HEADLINES_MAX", 3)
     monkeypatch.setattr("broker.shares.reading.intake.LOOK_AHEAD_RECORDS", 0)
     random, model = Random(seed), Model()
@@ -129,8 +144,18 @@ def test_lists_and_actions_agree_with_a_model(seed, monkeypatch):
         assert counted(bench) == Counter(expected.values())
         chosen = listed(bench, states=frozenset({JobState.RETRYING}), exception="OSError")
         assert chosen.keys() == {offset for offset, kind in expected.items() if kind == (JobState.RETRYING, "OSError")}
+        check_soonest(bench, spans, random)
         jobs = bench.jobs()
         assert (jobs.cancelled, jobs.retrying) == (model.cancelled, sum(state == JobState.RETRYING for state, _ in expected.values()))
+
+
+def test_a_leader_sends_only_the_jobs_that_are_due_first(monkeypatch):
+    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 4)
+    bench = Bench()
+    minutes = Random(1).sample(range(50), 50)
+    bench.produce(50, {offset: [(DELIVER_AT, b"%d" % (bench.wall_ms + DAY_MS + 60_000 * minute))] for offset, minute in enumerate(minutes)})
+    bench.join().fetch()
+    assert sorted(minutes[offset] for offset in listed(bench, soonest=Soonest(3))) == [0, 1, 2]
 
 
 def test_a_job_shows_its_worker_and_its_last_exception_also_on_the_next_leader():

@@ -4,7 +4,7 @@ import { apiUrl, asApiError, change, type Resource, request } from "../api";
 import { counted, sentence } from "../format";
 import { Action, announce, DialogButton, Form, Select } from "../ui/forms";
 import { Load, Notice } from "../ui/states";
-import { type Filter, type Job, nameOf } from "./search";
+import { type Filter, idOf, type Job, nameOf } from "./search";
 
 type Kind = { action: string; one: string; all: string; states: string[]; effect: string; danger?: boolean };
 type Plan = { group: string; action: string; jobs: number; plan: string; hidden: string[] };
@@ -28,16 +28,37 @@ const KINDS: Kind[] = [
 export function JobActions({ filter, states, job }: { filter: Filter; states: string[]; job?: Job }) {
   const isOne = filter.offset !== undefined;
   return KINDS.filter((kind) => kind.states.some((state) => states.includes(state))).map((kind) => (
-    <DialogButton key={kind.action} label={isOne ? kind.one : kind.all} look={job ? "small" : undefined} danger={kind.danger}>
+    <DialogButton
+      key={kind.action}
+      label={isOne ? kind.one : filter.search ? kind.all.replace("all", "all matches") : kind.all}
+      look={job ? "small" : undefined}
+      danger={kind.danger}
+    >
       {(close) => <Confirmation kind={kind} filter={filter} job={job} close={close} />}
     </DialogButton>
   ));
 }
 
-function Confirmation({ kind, filter, job, close }: { kind: Kind; filter: Filter; job?: Job; close: () => void }) {
+/** Each button is for those of the ticked jobs that have one of its states. */
+export function TickedActions({ filter: { group, search }, ticked }: { filter: Filter; ticked: Job[] }) {
+  return KINDS.map((kind) => {
+    const own = ticked.filter((job) => kind.states.includes(job.state));
+    return (
+      own.length > 0 && (
+        <DialogButton key={kind.action} label={kind.one.replace(/^\w+/, `$& ${own.length} ticked`)} danger={kind.danger}>
+          {(close) => <Confirmation kind={kind} filter={{ group, search }} ticked={own} close={close} />}
+        </DialogButton>
+      )
+    );
+  });
+}
+
+type ConfirmationProps = { kind: Kind; filter: Filter; job?: Job; ticked?: Job[]; close: () => void };
+
+function Confirmation({ kind, filter, job, ticked, close }: ConfirmationProps) {
   const [found, setFound] = useState<Resource<Plan>>({});
   useEffect(() => {
-    request<Plan>(apiUrl("jobs/plan", { ...filter, action: kind.action })).then(
+    request<Plan>(apiUrl("jobs/plan", { ...filter, action: kind.action, job: ticked?.map(idOf) })).then(
       (data) => setFound({ data }),
       (error) => setFound({ error: asApiError(error) }),
     );
@@ -49,7 +70,7 @@ function Confirmation({ kind, filter, job, close }: { kind: Kind; filter: Filter
   }
   const about = job
     ? { group: filter.group, job: nameOf(job), key: job.key.text, task: job.task?.name, value: job.task?.args ?? job.value.text }
-    : { ...filter, state: filter.state ?? kind.states.join(" or ") };
+    : { ...filter, state: filter.state ?? kind.states.join(" or "), ticked: ticked?.map(nameOf).join(", ") };
   const conditions = Object.entries(about).filter(([, value]) => value !== undefined);
   const plan = found.data;
   if (!plan?.jobs)
@@ -58,7 +79,13 @@ function Confirmation({ kind, filter, job, close }: { kind: Kind; filter: Filter
         {found.error ? (
           <Notice tone="bad" title={found.error.message} />
         ) : (
-          <Load from={found}>{() => <p>No job that matches is {kind.states.join(" or ")}.</p>}</Load>
+          <Load from={found}>
+            {() => (
+              <p>
+                No job that {filter.search ? `contains “${filter.search}”` : "matches"} is {kind.states.join(" or ")}.
+              </p>
+            )}
+          </Load>
         )}
         <button type="button" onClick={close}>
           Back

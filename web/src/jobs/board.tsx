@@ -1,14 +1,13 @@
 // The jobs of a share group: failures by exception, tabs by state, and filters.
 import { X } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { count, sentence, sum } from "../format";
 import { link, setQuery, useRoute, withQuery } from "../router";
-import { valuesOf } from "../ui/forms";
 import { Badge, Card } from "../ui/layout";
 import { Empty } from "../ui/states";
 import { type Column, Table } from "../ui/table";
-import { JobActions } from "./actions";
-import type { Failure, Filter, State, Summary } from "./search";
+import { JobActions, TickedActions } from "./actions";
+import type { Failure, Filter, Job, State, Summary } from "./search";
 import { JobTable } from "./table";
 
 const STATES: State[] = ["running", "retrying", "delayed", "waiting", "dying", "dead"];
@@ -48,19 +47,25 @@ export function Failures({ group, failures }: { group: string; failures: Failure
 
 export function Board({ group, summary, mayAct }: { group: string; summary: Summary; mayAct: boolean }) {
   const { path, query } = useRoute();
-  const { key, exception, topic, partition, offset } = query;
+  const { search, key, exception, topic, partition, offset } = query;
+  const [typed, setTyped] = useState(search ?? "");
+  const [ticked, setTicked] = useState<Job[]>([]);
+  useEffect(() => setTyped(search ?? ""), [search]);
   const [firstTab] = useState(URGENT.find((state) => summary.states[state]) ?? "all");
   const state = STATES.find((one) => one === (path[2] ?? firstTab));
-  const filter: Filter = { group, state, key, exception, topic, partition, offset };
+  const filter: Filter = { group, state, search, key, exception, topic, partition, offset };
   const counts: Partial<Summary["states"]> = exception ? (summary.failures.find((row) => row.exception === exception)?.states ?? {}) : summary.states;
-  const kept = { key, exception, topic: offset ? undefined : topic };
+  /** Text in the search field narrows an action, also before Find is pressed. */
+  const wanted = { ...filter, search: typed.trim() || search };
+  const kept = { search: wanted.search, key, exception, topic: offset ? undefined : topic };
 
   function tab(own?: State) {
     const jobs = own ? counts[own] : sum(Object.values(counts));
     const isUrgent = own && jobs && URGENT.includes(own);
     return (
       <a key={own} href={withQuery(link("groups", group, own ?? "all"), kept)} aria-current={own === state ? "page" : undefined}>
-        {sentence(own ?? "all")} {!kept.key && !kept.topic && jobs !== null && <Badge tone={isUrgent ? "bad" : "plain"}>{count(jobs ?? 0)}</Badge>}
+        {sentence(own ?? "all")}{" "}
+        {!search && !kept.key && !kept.topic && jobs !== null && <Badge tone={isUrgent ? "bad" : "plain"}>{count(jobs ?? 0)}</Badge>}
       </a>
     );
   }
@@ -71,19 +76,31 @@ export function Board({ group, summary, mayAct }: { group: string; summary: Summ
         {STATES.filter((one) => one !== "dying" || counts.dying || one === state).map(tab)}
       </nav>
       <div class="toolbar">
-        <Filters key={key} filter={filter} topics={summary.topics} />
-        <div class="row">{mayAct && !offset && <JobActions filter={filter} states={state ? [state] : STATES.filter((one) => counts[one])} />}</div>
+        <Filters filter={filter} topics={summary.topics} typed={typed} setTyped={setTyped} />
+        <div class="row">
+          {ticked.length > 0 ? (
+            <TickedActions filter={wanted} ticked={ticked} />
+          ) : (
+            mayAct && !offset && <JobActions filter={wanted} states={state ? [state] : STATES.filter((one) => counts[one])} />
+          )}
+        </div>
       </div>
-      <JobTable key={JSON.stringify(filter)} filter={filter} mayAct={mayAct} />
+      <JobTable key={JSON.stringify(filter)} filter={filter} mayAct={mayAct} ticked={ticked} setTicked={setTicked} />
     </section>
   );
 }
 
-function Filters({ filter: { group, key, exception, topic, partition, offset }, topics }: { filter: Filter; topics: string[] }) {
-  /** Who looks for a key does not know the state of its jobs. */
+type FiltersProps = { filter: Filter; topics: string[]; typed: string; setTyped: (text: string) => void };
+
+function Filters({ filter: { key, exception, topic, partition, offset }, topics, typed, setTyped }: FiltersProps) {
   function find(event: Event) {
     event.preventDefault();
-    location.assign(withQuery(link("groups", group, "all"), valuesOf(event.target as HTMLFormElement)));
+    const oneJob = offset ? { topic: "", partition: "", offset: "" } : {};
+    setQuery({ search: typed.trim(), ...oneJob });
+  }
+  function edit(text: string) {
+    setTyped(text);
+    if (!text) setQuery({ search: "" });
   }
   const chip = (text: string, cleared: Record<string, string>) => (
     <button type="button" aria-pressed="true" title="Remove this filter" onClick={() => setQuery(cleared)}>
@@ -92,7 +109,14 @@ function Filters({ filter: { group, key, exception, topic, partition, offset }, 
   );
   return (
     <form class="row" onSubmit={find}>
-      <input type="search" name="key" aria-label="Key or task id" placeholder="Key or task id" defaultValue={key} spellcheck={false} />
+      <input
+        type="search"
+        aria-label="Search jobs"
+        placeholder="Part of a key, task or value"
+        value={typed}
+        onInput={(event) => edit(event.currentTarget.value)}
+        spellcheck={false}
+      />
       <button type="submit">Find</button>
       {topics.length > 1 && !offset && (
         <select name="topic" aria-label="Only the topic" value={topic ?? ""} onChange={(event) => setQuery({ topic: event.currentTarget.value })}>

@@ -6,7 +6,7 @@ import type { Place } from "../records/search";
 import { link } from "../router";
 import { Badge, type Tone } from "../ui/layout";
 import { Load } from "../ui/states";
-import { type Facts, jobLink } from "./search";
+import { attemptOf, type Facts, jobLink } from "./search";
 
 const TONES: Record<string, Tone> = { running: "accent", retrying: "warn", dying: "bad", dead: "bad", open: "bad" };
 
@@ -43,7 +43,7 @@ export function GroupStates(wanted: Place & { group?: string }) {
       <div key={group} class="field">
         <p>
           <a href={job ? jobLink(group, job) : link("groups", group)}>{group}</a> <StateBadge state={state} /> {problem}
-          {job?.attempt && `attempt ${job.attempt}, `}
+          {job?.attempt && `attempt ${attemptOf(job)}, `}
           {job && <When group={group} job={job} />}
           {job?.worker && ` by ${job.worker}`}
         </p>

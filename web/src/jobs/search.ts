@@ -6,6 +6,8 @@ import type { Place, Row } from "../records/search";
 import { link, withQuery } from "../router";
 
 const PAGE_ROWS = 25;
+/** A search that has found nothing goes on by itself until it has read so many jobs. */
+const SEARCH_JOBS_MAX = 100_000;
 /** A search rests so many times as long as it has taken. */
 const REST_FACTOR = 10;
 
@@ -14,6 +16,7 @@ export type State = "running" | "retrying" | "delayed" | "waiting" | "dying" | "
 export type Facts = Place & {
   state: State;
   attempt: number | null;
+  attempts_max: number | null;
   due_ms: Long | null;
   exception: string | null;
   traceback: string | null;
@@ -23,14 +26,20 @@ export type Facts = Place & {
   letter: Place | null;
 };
 export type Job = Row & Facts;
-export type Filter = { group: string } & Partial<Record<"state" | "key" | "exception" | "topic", string> & Record<"partition" | "offset", Long>>;
+export type Filter = { group: string } & Partial<
+  Record<"state" | "search" | "key" | "exception" | "topic", string> & Record<"partition" | "offset", Long>
+>;
 export type Failure = { exception: string; example: string; states: Partial<Record<State, number>> };
 /** `hidden`: what the user may not read. */
 export type Summary = { topics: string[]; states: Record<State, number | null>; failures: Failure[]; hidden: string[] };
-type Found = { jobs: Job[]; next: string | null };
+/** `searched`: the jobs that were read for this page. */
+type Found = { jobs: Job[]; next: string | null; searched: number; stopped_early: boolean };
 
 export const placeOf = ({ topic, partition, offset }: Place): Place => ({ topic, partition, offset });
 export const nameOf = ({ topic, partition, offset }: Place) => `${topic}:${partition}:${offset}`;
+/** Actions name a dead job by its letter. */
+export const idOf = (job: Facts) => nameOf(job.letter ?? job);
+export const attemptOf = ({ attempt, attempts_max }: Facts) => (attempts_max ? `${attempt} of ${attempts_max}` : attempt);
 export const jobLink = (group: string, place: Place) => withQuery(link("groups", group, "all"), { ...placeOf(place), open: nameOf(place) });
 
 /** The page that begins at `start`. It stands still while a dialog is open, which would otherwise vanish with its row. */
@@ -42,10 +51,11 @@ export function useJobs(filter: Filter, start?: string): Resource<Found> & { sea
     const isHeld = () => document.hidden || document.querySelector("dialog[open]");
     async function search(own: number, isRefresh: boolean): Promise<Found> {
       let data = await request<Found>(apiUrl("jobs", { ...filter, start, limit: PAGE_ROWS }));
-      while (own === newest && data.next && data.jobs.length < PAGE_ROWS) {
+      const isSearch = filter.search || filter.key || filter.offset;
+      while (own === newest && isSearch && data.next && !data.jobs.length && data.searched < SEARCH_JOBS_MAX) {
         if (!isRefresh) setState({ data, searching: true });
-        const more: Found = await request(apiUrl("jobs", { ...filter, start: data.next, limit: PAGE_ROWS - data.jobs.length }));
-        data = { ...more, jobs: [...data.jobs, ...more.jobs] };
+        const more: Found = await request(apiUrl("jobs", { ...filter, start: data.next, limit: PAGE_ROWS }));
+        data = { ...more, searched: data.searched + more.searched };
       }
       return data;
     }

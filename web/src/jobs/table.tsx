@@ -1,16 +1,17 @@
 // One page of jobs. A column appears only if a row has something for it.
 import { ChevronDown, ChevronRight } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { counted } from "../format";
 import { RecordDetails } from "../records/details";
 import { Preview } from "../records/table";
 import { argumentsOf } from "../records/task";
-import { setQuery, useRoute } from "../router";
-import { Empty, Load } from "../ui/states";
+import { link, setQuery, useRoute, withQuery } from "../router";
+import { useSession } from "../session";
+import { Empty, Load, Notice } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { JobActions } from "./actions";
 import { StateBadge, When } from "./facts";
-import { type Filter, type Job, nameOf, placeOf, useJobs } from "./search";
+import { attemptOf, type Filter, idOf, type Job, nameOf, placeOf, useJobs } from "./search";
 
 function keyOf(job: Job) {
   return (
@@ -43,7 +44,27 @@ function exceptionOf({ exception }: Job) {
   );
 }
 
-function Rows({ group, jobs, mayAct }: { group: string; jobs: Job[]; mayAct: boolean }) {
+type Ticks = { ticked: Job[]; setTicked: (jobs: Job[]) => void };
+
+function ticksOf(jobs: Job[], { ticked, setTicked }: Ticks): Column<Job> {
+  const ids = new Set(ticked.map(idOf));
+  function box(label: string, own: Job[]) {
+    const isTicked = own.every((job) => ids.has(idOf(job)));
+    const toggle = () => setTicked(jobs.filter((job) => (own.includes(job) ? !isTicked : ids.has(idOf(job)))));
+    return (
+      <label>
+        <input type="checkbox" aria-label={label} checked={isTicked} onChange={toggle} />
+      </label>
+    );
+  }
+  return { title: "Ticked", head: box("Tick this page", jobs), show: (job) => box(`Tick ${nameOf(job)}`, [job]), class: "tick" };
+}
+
+function Rows({ group, jobs, mayAct, ...ticks }: { group: string; jobs: Job[]; mayAct: boolean } & Ticks) {
+  const isReadOnly = useSession().read_only;
+  // Only rows that are on the screen stay ticked, and they have their present states.
+  useEffect(() => ticks.setTicked(jobs.filter((job) => ticks.ticked.some((one) => idOf(one) === idOf(job)))), [jobs]);
+  useEffect(() => () => ticks.setTicked([]), []);
   const { open } = useRoute().query;
   const isOpen = (job: Job) => nameOf(job) === open;
   const toggle = (job: Job) => setQuery({ open: isOpen(job) ? "" : nameOf(job) });
@@ -59,39 +80,51 @@ function Rows({ group, jobs, mayAct }: { group: string; jobs: Job[]; mayAct: boo
     </div>
   );
   const columns: (Column<Job> | false)[] = [
+    mayAct && !isReadOnly && ticksOf(jobs, ticks),
     { title: "State", show: opener },
     { title: "Key", show: keyOf, class: "clip key" },
-    { title: "Value", show: contentOf, class: "clip third" },
+    { title: jobs.every((job) => job.task) ? "Task" : "Value", show: contentOf, class: "clip third" },
     jobs.some((job) => job.exception) && { title: "Last exception", show: exceptionOf, class: "clip third" },
-    { title: "Attempt", show: (job) => job.attempt, class: "right", minor: true },
+    { title: "Attempt", show: attemptOf, class: "right attempt", minor: true },
     jobs.some((job) => job.worker) && { title: "Worker", show: ({ worker }) => worker && <span title={worker}>{worker}</span>, class: "clip task" },
     { title: "When", show: (job) => <When group={group} job={job} />, class: "when" },
     mayAct && { title: "Actions", show: actions, class: "right" },
   ];
   const details = (job: Job) => isOpen(job) && <RecordDetails key={job.state + job.attempt} {...placeOf(job.letter ?? job)} group={group} />;
-  return (
-    <Table rows={jobs} columns={columns.filter((column) => column !== false)} id={(job) => nameOf(job.letter ?? job)} open={toggle} below={details} />
-  );
+  return <Table rows={jobs} columns={columns.filter((column) => column !== false)} id={idOf} open={toggle} below={details} />;
 }
 
-export function JobTable({ filter, mayAct }: { filter: Filter; mayAct: boolean }) {
+const ORDERS: Record<string, string> = { dead: "the newest first", delayed: "the next one first", retrying: "the next one first" };
+
+export function JobTable({ filter, mayAct, ...ticks }: { filter: Filter; mayAct: boolean } & Ticks) {
   const [starts, setStarts] = useState<string[]>([]);
   const found = useJobs(filter, starts.at(-1));
+  const { group, state, search, key, exception, topic } = filter;
+  const order = state && ORDERS[state];
   return (
     <Load from={found}>
-      {({ jobs, next }) => (
+      {({ jobs, next, searched, stopped_early }) => (
         <div class="jobs">
-          <Rows group={filter.group} jobs={jobs} mayAct={mayAct} />
+          {stopped_early && next && !found.searching && (
+            <Notice tone="warn" title={`The search has stopped early${searched ? `, after reading ${counted(searched, "job")}` : ""}`}>
+              Jobs that it has not read may {search || key ? "match, too" : "belong here"}.{" "}
+              <button type="button" class="link" onClick={() => setStarts([...starts, next])}>
+                Search further
+              </button>
+            </Notice>
+          )}
+          <Rows group={group} jobs={jobs} mayAct={mayAct} {...ticks} />
           {!jobs.length && !next && (
-            <Empty title={`No ${filter.state ?? ""} jobs`}>
-              {filter.key && "The whole key must match. "}Finished jobs are not listed; their topic has the records.
+            <Empty title={`No ${starts.length ? "further " : ""}${state ?? ""} jobs${search ? ` contain “${search}”` : ""}`}>
+              {key && "The whole key must match. "}Finished jobs are not listed; their topic has the records.
             </Empty>
           )}
           <div class="pager">
             <span>
               {counted(jobs.length, "job")}
-              {found.searching && " so far; searching…"}
+              {found.searching ? " so far; searching…" : order && jobs.length > 1 && `, ${order}`}
             </span>
+            {search && state && <a href={withQuery(link("groups", group, "all"), { search, key, exception, topic })}>Search all states</a>}
             <button type="button" disabled={!starts.length} onClick={() => setStarts(starts.slice(0, -1))}>
               Previous
             </button>

@@ -9,8 +9,15 @@ import { Empty } from "./states";
 const PAGE_ROWS = 50;
 const collator = new Intl.Collator("en", { numeric: true });
 
-/** `value` is sorted and searched, and shown unless there is `show`. A phone leaves out a `minor` column. */
-export type Column<T> = { title: string; value?: (row: T) => Long | null | undefined; show?: (row: T) => Children; class?: string; minor?: boolean };
+/** `value` is sorted and searched, and shown unless there is `show`. `head` replaces the title. A phone leaves out a `minor` column. */
+export type Column<T> = {
+  title: string;
+  head?: Children;
+  value?: (row: T) => Long | null | undefined;
+  show?: (row: T) => Children;
+  class?: string;
+  minor?: boolean;
+};
 
 export const minor = <T,>(column: Column<T>): Column<T> => ({ ...column, minor: true });
 const classOf = <T,>(column: Column<T>) => (column.minor ? `${column.class ?? ""} minor` : column.class);
@@ -38,7 +45,7 @@ function isForRow(event: MouseEvent): boolean {
   const selection = getSelection();
   const selects = selection?.isCollapsed === false && selection.containsNode(event.currentTarget as Node, true);
   // The control may already have replaced the icon that was clicked, so only the path still leads to it.
-  const isOnControl = event.composedPath().some((one) => one instanceof Element && one.matches("a, button, input, dialog"));
+  const isOnControl = event.composedPath().some((one) => one instanceof Element && one.matches("a, button, input, label, dialog"));
   return event.detail < 2 && !selects && !isOnControl;
 }
 
@@ -65,7 +72,7 @@ export function Table<T>({ rows, columns, id, empty, search, tools, below, open 
             {column.title}
           </button>
         ) : (
-          column.title
+          (column.head ?? column.title)
         )}
       </th>
     );

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
+from chronik._formats.escapes import has_word
 from chronik._kafka.records.reader import Record
-from gateway.live.escapes import has_word
 from gateway.live.filters import parse_filter
 from tests.examples import examples
 
