@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
+import logging
+import traceback
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
@@ -15,9 +18,12 @@ from chronik import _extras
 
 _extras.require("taskiq", "chronik.taskiq")
 
+import taskiq
 from taskiq import AckableMessage, AsyncBroker, BrokerMessage, TaskiqMessage, TaskiqMiddleware, TaskiqResult
+from taskiq.exceptions import NoResultError
 
 from chronik._jobs.client.labels import retry_headers
+from chronik._jobs.client.task_reasons import from_own_code, task_reason
 from chronik._jobs.queries import FAILURES_HEADER
 from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import Job
@@ -30,6 +36,8 @@ from chronik._topics.worker import Worker
 
 __all__ = ["ChronikBroker"]
 
+log = logging.getLogger("chronik")
+_delivery: ContextVar[tuple[ShareConsumer, Job]] = ContextVar("delivery")
 _announce: ContextVar[Callable[[], Awaitable[None]] | None] = ContextVar("announce", default=None)
 _running: ContextVar[_Task | None] = ContextVar("running", default=None)
 
@@ -49,6 +57,7 @@ class ChronikBroker(AsyncBroker):
         self._concurrency = concurrency
         self._arrived: asyncio.Queue[_Task] | None = None  # None while Taskiq does not listen
         self._starts = _Starts()
+        self._starts.set_broker(self)
         self._workers: list[Worker] = []
         self._stack = AsyncExitStack()
 
@@ -57,7 +66,9 @@ class ChronikBroker(AsyncBroker):
         delay = message.labels.get("delay")
         task = _running.get()
         repeated = task if task is not None and task.id == message.task_id else None
-        headers = None if repeated is None or repeated.error is None else retry_headers(repeated.error, repeated.failures + 1)
+        headers = None
+        if repeated is not None and repeated.error is not None:
+            headers = retry_headers(task_reason(repeated.name, repeated.error), repeated.failures + 1)
         await self._topic.asend(message.message, delay=None if delay is None else float(delay), headers=headers)
         if repeated is not None:
             repeated.is_replaced = True
@@ -115,7 +126,8 @@ class ChronikBroker(AsyncBroker):
             raise LookupError(f"this worker has no task {message.task_name!r}; import its module")
         failures = record.headers.get(FAILURES_HEADER, "")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        task = _Task(message.task_id, data, int(failures) if failures.isdecimal() else 0, _announce.get(), done)
+        consumer, job = _delivery.get()
+        task = _Task(message.task_id, message.task_name, data, int(failures) if failures.isdecimal() else 0, consumer, job, _announce.get(), done)
         self._arrived.put_nowait(task)
         try:
             await done
@@ -131,12 +143,17 @@ class _Task:
     """
 
     id: str
+    name: str
     data: bytes
     failures: int
+    consumer: ShareConsumer
+    job: Job
     announce: Callable[[], Awaitable[None]] | None
     done: asyncio.Future[None]
     error: BaseException | None = None
     is_replaced: bool = False
+    unreported: TaskiqResult[Any] | None = None
+    """The result with its `error`, until the broker has heard of it."""
 
     def message(self) -> AckableMessage:
         """A task that acknowledges itself may do so after its end, for as long as it keeps its context."""
@@ -148,17 +165,29 @@ class _Task:
         if self.done.done():
             return
         if error is None or self.is_replaced:
+            self._report_failure()
             self.done.set_result(None)
         else:
+            self.unreported = None  # it gets another attempt
             self.done.set_exception(error if isinstance(error, Exception) else RuntimeError(f"the task has raised {error!r}"))
 
     def notice_end(self, work: asyncio.Task[Any]) -> None:
         """Taskiq acknowledges nothing after a middleware has failed."""
         if self.done.done():
+            self._report_failure()  # it was acknowledged before it failed
             return
         error = asyncio.CancelledError() if work.cancelled() else work.exception() or self.error
         if error is not None:
             self.end(error)
+
+    def _report_failure(self) -> None:
+        """A middleware that retries the task in another way replaces its error by `NoResultError`."""
+        result = self.unreported
+        self.unreported = None
+        if result is None or self.error is None or self.is_replaced or isinstance(result.error, NoResultError):
+            return
+        trace = from_own_code("".join(traceback.format_exception(self.error)), (taskiq, concurrent.futures))
+        self.consumer.fail(self.job, task_reason(self.name, self.error, trace))
 
     def _fail_dropped(self) -> None:
         if not self.done.done():
@@ -179,6 +208,11 @@ class _Worker(Worker):
     """Leaves it to `_Starts` to announce a call, because a task may first wait for a place in Taskiq."""
 
     repeats_failed_jobs = False
+
+    async def wants(self, job: Job) -> bool:
+        assert self.consumer is not None
+        _delivery.set((self.consumer, job))
+        return await super().wants(job)
 
     async def begin(self, consumer: ShareConsumer, job: Job) -> None:
         _announce.set(partial(super().begin, consumer, job))
@@ -210,7 +244,19 @@ class _Starts(TaskiqMiddleware):
         work.add_done_callback(task.notice_end)
         if task.announce is not None:
             await task.announce()
+        if task.job.is_lost:
+            await self._drop(task, message)
+            raise asyncio.CancelledError  # Taskiq has no other way to skip a task
         return message
+
+    async def _drop(self, task: _Task, message: TaskiqMessage) -> None:
+        """Only a cancelled task gets a result here. Any other lost task is with another worker."""
+        task.end(None)
+        log.info("%s[%s] does not begin, because it is cancelled or its lock was lost", task.name, task.id)
+        if task.job.is_cancelled:
+            error = RuntimeError("an operator has cancelled the task")
+            result: TaskiqResult[Any] = TaskiqResult(is_err=True, return_value=None, execution_time=0, labels=message.labels, error=error)
+            await self.broker.result_backend.set_result(task.id, result)
 
 
 class _Errors(TaskiqMiddleware):
@@ -220,3 +266,4 @@ class _Errors(TaskiqMiddleware):
         task = _running.get()
         if task is not None:
             task.error = exception
+            task.unreported = result

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from broker.settings.definition import Choices, Form, Range, SettingType
 from broker.settings.group_kind import KindSettings
 from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, RATE_EXAMPLES, RATE_SETTING_PATTERN, UNLIMITED
+from chronik._jobs.settings import KEEPS_FAILED, PAUSED_TOPICS
 from chronik._jobs.settings import KEY_ORDER as KEY_ORDER
-from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._jobs.settings import RETENTION_HOLD as RETENTION_HOLD
 from chronik._jobs.settings import TAKES_LETTERS as TAKES_LETTERS
 from chronik._jobs.settings import TOPIC_GROUP as TOPIC_GROUP
@@ -79,6 +79,7 @@ _limit(
 _limit(KEY_CONCURRENCY, "Keys take turns, and so many records of each are out at most.", f"[1-9][0-9]{{0,3}}|10000|{UNLIMITED}", "none or 1 to 10000")
 _limit(KEY_LATEST, "Only the newest due record of a key is delivered; older ones are finished.", "true|false", "true or false")
 SHARE.group_only(PAUSED_TOPICS, _T.LIST, "", "Topics of which members get no records; * pauses all.", acts=True)
+SHARE.group_only(KEEPS_FAILED, _T.BOOLEAN, "false", "Failed tasks of Celery and Taskiq become dead letters, and can be resent.", acts=True)
 SHARE.group_only("share.renew.acknowledge.enable", _T.BOOLEAN, "true", "Members may renew their locks.", acts=True)
 SHARE.group_only(
     "errors.deadletterqueue.topic.name",

@@ -6,6 +6,7 @@ import time
 import traceback
 from collections import defaultdict
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -18,9 +19,9 @@ from chronik._celery.envelope import Envelope, from_record, is_early
 from chronik._celery.inboxes import Inbox
 from chronik._celery.provisioning import Provisioner, ensure_group, ensure_topic
 from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
+from chronik._celery.reasons import failure_of
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
 from chronik._celery.settings import warn_once
-from chronik._jobs.client.labels import reason_of
 from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import SUSPECT_DELIVERY, Job
 from chronik._kafka.records.reader import Record
@@ -37,6 +38,18 @@ class Message(kombu.Message):  # type: ignore[misc]
 
     begin: Callable[[], None] | None = None
     failure = ""
+    job: Job | None = None
+    """Only a message of a shared queue has one."""
+    on_failure: Callable[[str], None] | None = None
+    drop: Callable[[], None] | None = None
+    """It keeps the task from beginning, unless that is too late. The channel calls it if the job is lost."""
+
+    def fail(self) -> None:
+        """Tell the broker once that the task has ended with `failure`, whether or not it is acknowledged yet."""
+        report = self.on_failure
+        self.on_failure = None
+        if report is not None:
+            report(self.failure)
 
 
 class _Subscription(NamedTuple):
@@ -71,9 +84,20 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._subscriptions: dict[str, _Subscription] = {}
         self._by_topic: dict[str, _Subscription] = {}
         self._unsettled: dict[int, Callable[[Verdict | None], None]] = {}
+        self._messages: dict[Job, Message] = {}
+        """It has the unsettled messages of shared queues."""
         self._consumer: ShareConsumer | None = None
         self._provisioner: Provisioner | None = None
         self._getters: dict[str, ShareConsumer] = {}
+
+    @property
+    def member(self) -> str | None:
+        """Its name in the group."""
+        return None if self._consumer is None else self._consumer.member
+
+    def held(self) -> list[Message]:
+        """Return the unsettled messages of shared queues."""
+        return list(self._messages.values())
 
     def close(self) -> None:
         """Messages that are not acknowledged go back to their queues."""
@@ -189,6 +213,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             self._consumer = self.link.open_consumer(self._provisioner)
             if counts_calls:
                 self._consumer.count_calls(SUSPECT_DELIVERY, 0)
+                self._consumer.report_losses()
             self._limit()
         self._consumer.subscribe(self._by_topic)
 
@@ -201,10 +226,25 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             if inbox is not None and inbox.waiting:
                 subscription.callback(self._from_inbox(inbox, subscription.queue, subscription.no_ack))
                 return True
-        job = None if self._consumer is None else self._consumer.take()
+        if self._consumer is None:
+            return False
+        lost = self._consumer.take_lost()
+        if lost is not None:
+            self._notice_loss(self._consumer, lost)
+            return True
+        job = self._consumer.take()
         if job is not None:
             self._deliver_job(job)
         return job is not None
+
+    def _notice_loss(self, consumer: ShareConsumer, job: Job) -> None:
+        """A cancelled task that was only fetched ahead goes to the worker, too, which then revokes it."""
+        message = self._messages.get(job)
+        subscription = self._by_topic.get(job.source.topic)
+        if message is not None and message.drop is not None:
+            message.drop()
+        elif message is None and job.is_cancelled and job.verdict.keeps_lock and subscription is not None and not subscription.no_ack:
+            subscription.callback(self._from_job(consumer, job, subscription.queue, no_ack=False))
 
     def _deliver_job(self, job: Job) -> None:
         assert self._consumer is not None and self._provisioner is not None
@@ -218,7 +258,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         try:
             callback(message)
         except Exception as error:  # a message that Celery cannot even read ends its worker, and must become a dead letter, too
-            message.failure = reason_of(error, traceback.format_exc())
+            message.failure = failure_of(message.headers.get("task"), error, traceback.format_exc())
             if message.begin is not None:
                 message.begin()
             raise
@@ -254,7 +294,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
     # Messages
 
     def _from_job(self, consumer: ShareConsumer, job: Job, queue: str, no_ack: bool) -> Message:
-        message = self._message(job.record, queue, is_redelivered=job.delivery > 1 or job.ending > Ending.NONE)
+        message = self.message_of(job.record, queue, is_redelivered=job.delivery > 1 or job.ending > Ending.NONE)
         if message.headers.get("eta") and is_early(job.record, round(1000 * time.time())):
             message.headers["eta"] = None  # otherwise the worker would wait for it
         if no_ack:
@@ -262,19 +302,23 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             return message
 
         def settle(verdict: Verdict | None) -> None:
+            self._messages.pop(job, None)
             if verdict is None:
                 consumer.settle(job, Verdict.RELEASE, reason=message.failure, counts=bool(message.failure))
             else:
                 consumer.settle(job, verdict, reason=None if verdict == Verdict.ACCEPT else message.failure)
 
         self._unsettled[message.delivery_tag] = settle
+        self._messages[job] = message
+        message.job = job
+        message.on_failure = partial(consumer.fail, job)
         if job.needs_begin:
             message.begin = lambda: consumer.begin(job)
         return message
 
     def _from_inbox(self, inbox: Inbox, queue: str, no_ack: bool) -> Message:
         record = inbox.waiting.popleft()
-        message = self._message(record, queue, is_redelivered=False)
+        message = self.message_of(record, queue, is_redelivered=False)
         wakeup = self.link.wakeup
 
         def settle(verdict: Verdict | None) -> None:
@@ -286,7 +330,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             self._unsettled[message.delivery_tag] = settle
         return message
 
-    def _message(self, record: Record, queue: str, is_redelivered: bool) -> Message:
+    def message_of(self, record: Record, queue: str, is_redelivered: bool) -> Message:
         found = from_record(record, queue)
         delivery_info = {"exchange": found.exchange, "routing_key": found.routing_key, "redelivered": is_redelivered}
         return Message(

@@ -17,7 +17,7 @@ from kombu.exceptions import ContentDisallowed, DecodeError
 
 from chronik._celery import log
 from chronik._celery.channel import Message
-from chronik._jobs.client.labels import reason_of
+from chronik._celery.reasons import failure_of
 
 RETRY_S = 5.0
 _HEADERS = ("task", "group", "group_index", "root_id", "parent_id", "ignore_result")
@@ -63,7 +63,7 @@ def reject_undecodable(consumer: Any, message: Message, error: Exception) -> Non
 def reject_unknown(consumer: Any, body: Any, message: Message, missing: KeyError) -> None:
     """Around Celery's `on_unknown_task`, which stores the failure without a look at errbacks, chain and chord."""
     error = NotRegistered(*missing.args)
-    message.failure = reason_of(error)
+    message.failure = failure_of(next(iter(missing.args), None), error)
     type(consumer).on_unknown_task(consumer, body, message, missing)
     request = _request(message, with_body=True)
     if request.errbacks or request.chain or request.chord:
@@ -84,8 +84,8 @@ def reject_foreign(consumer: Any, body: Any, message: Message) -> None:
 
 def report(consumer: Any, message: Message, error: Exception) -> None:
     """Do what Celery does for a task whose process was lost. An error in that is logged, and does not end the worker."""
-    message.failure = message.failure or reason_of(error)
     request = _request(message, with_body=True)
+    message.failure = message.failure or failure_of(request.task, error)
     if request.id is None:
         return
     fail(consumer.app, request, error)
@@ -94,6 +94,23 @@ def report(consumer: Any, message: Message, error: Exception) -> None:
         signals.task_failure.send(task, task_id=request.id, exception=error, args=request.args, kwargs=request.kwargs, traceback=None, einfo=None)
     if consumer.event_dispatcher:
         consumer.event_dispatcher.send("task-failed", uuid=request.id, exception=repr(error), traceback=None)
+
+
+def revoke(consumer: Any, message: Message) -> None:
+    """Do what Celery does when it discards a revoked task, for one that no worker will get."""
+    if consumer.task_consumer is not None:
+        message.accept = consumer.task_consumer.accept
+    request = _request(message, with_body=True)
+    try:
+        _backend(consumer.app, request).mark_as_revoked(request.id, "revoked", request=request, store_result=_stores_errors(consumer.app, request))
+    except Exception:  # noqa: BLE001 - each backend has errors of its own
+        log.exception("%s[%s] is revoked, but that was not passed on", request.task, request.id)
+    facts = {"terminated": False, "signum": None, "expired": False}
+    task = consumer.app.tasks.get(request.task)
+    if task is not None:
+        signals.task_revoked.send(task, request=request, **facts)
+    if consumer.event_dispatcher:
+        consumer.event_dispatcher.send("task-revoked", uuid=request.id, **facts)
 
 
 def fail(app: Any, request: Context, error: Exception) -> None:

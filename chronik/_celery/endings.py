@@ -1,26 +1,31 @@
-"""Watches how each task with `acks_late` ends in the worker's pool. It notes the failure, and requeues a task that Celery would never settle.
+"""Watches each task in the worker's pool. It reports a failure to the broker, and requeues a task that Celery would never settle.
 
 Celery forgets a task if an exception escapes from its own code: for example while the result backend is down, or after `sys.exit` on a thread.
-The worker would renew that task's lock for ever.
+With `acks_late`, the worker would renew that task's lock for ever.
 """
 
 from __future__ import annotations
 
 import traceback
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
 import celery
 from billiard.einfo import ExceptionWithTraceback
-from celery.exceptions import Reject, TimeLimitExceeded
+from celery import signals
+from celery.exceptions import Ignore, Reject, Retry, TaskRevokedError, TimeLimitExceeded
 from celery.worker import state
 
 from chronik._celery import dead_tasks, log
 from chronik._celery.channel import Message
-from chronik._jobs.client.labels import reason_of
+from chronik._celery.reasons import failure_of
+from chronik._celery.starts import NOT_BEGUN, Start
 
 _CELERY_REPORTS_REJECTS = celery.VERSION[:2] >= (5, 7)
+_on_announcement: ContextVar[Callable[[], None] | None] = ContextVar("on_announcement", default=None)
+"""It is called if Celery sends `task_failure`, which is how it shows that it does not repeat a task whose process was lost."""
 
 
 def watch_pool(consumer: Any) -> None:
@@ -31,65 +36,108 @@ def watch_pool(consumer: Any) -> None:
 
     def apply_watched(target: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         request: Any = getattr(options.get("callback"), "__self__", None)
-        if isinstance(getattr(request, "message", None), Message) and request.task.acks_late:
-            watch = _Watch(consumer, request)
-            options |= {"callback": watch.on_return, "error_callback": watch.on_failure, "timeout_callback": watch.on_timeout}
-            if runs_here:
-                target = partial(watch.guarded, target)
+        message = getattr(request, "message", None)
+        if not isinstance(message, Message):
+            return apply(target, *arguments, **options)
+        start = message.drop if isinstance(message.drop, Start) else Start(request)
+        if not (start.may_wait() if runs_here else start.send()):
+            raise TaskRevokedError(request.id)  # Celery then frees the task's place in the pool
+        watch = _Watch(consumer, request, start)
+        options |= {"callback": watch.on_return, "error_callback": watch.on_failure, "timeout_callback": watch.on_timeout}
+        if runs_here:
+            options["accept_callback"] = partial(start.on_accepted, options["accept_callback"])
+            target = partial(watch.guarded, start.run_if_begun, target)
+        elif pool.uses_semaphore:
+            target = start.in_other_process(target)
         return apply(target, *arguments, **options)
 
     pool.on_apply = apply_watched
+    signals.task_failure.connect(_on_task_failure)
+
+
+def _on_task_failure(**_: Any) -> None:
+    notice = _on_announcement.get()
+    if notice is not None:
+        notice()
 
 
 class _Watch:
     """The pool's callbacks for one task, in front of those of Celery's request."""
 
-    def __init__(self, consumer: Any, request: Any) -> None:
+    def __init__(self, consumer: Any, request: Any, start: Start) -> None:
         self._consumer = consumer
         self._request = request
+        self._start = start
 
     def on_return(self, result: Any, **options: Any) -> Any:
+        if result == NOT_BEGUN:
+            return self._start.notice_return()
         if hasattr(result, "exception"):  # after a BaseException in a pool without processes; `on_success` cannot read it
-            return self._requeue(_error_of(result), result.traceback)
+            return self._abandon(_error_of(result), result.traceback)
         has_failed, info, _ = result
         if has_failed:
             self._note_info(info)
+            if self._is_failure(info):
+                self._report()
         return self.guarded(self._request.on_success, result, **options)
 
     def on_failure(self, info: Any, **options: Any) -> Any:
+        """The pool has failed the task, as it does when its process is lost."""
         self._note_info(info)
-        return self.guarded(self._request.on_failure, info, **options)
+        token = _on_announcement.set(self._report)
+        try:
+            return self.guarded(self._request.on_failure, info, **options)
+        finally:
+            _on_announcement.reset(token)
 
     def on_timeout(self, soft: bool, timeout: float) -> Any:
         if not soft:
             self._note(TimeLimitExceeded(timeout), "")
+            self._report()
         return self.guarded(self._request.on_timeout, soft, timeout)
 
     def guarded(self, function: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
         try:
             return function(*arguments, **options)
         except Exception as error:
-            self._requeue(error, traceback.format_exc())
+            self._abandon(error, traceback.format_exc())
             raise
 
-    def _requeue(self, error: BaseException, trace: str) -> None:
+    def _abandon(self, error: BaseException, trace: str) -> None:
+        """Celery could not finish the task. Only one with `acks_late` may run again."""
         request = self._request
-        if request.acknowledged or _is_cold_shutdown():
+        if _is_cold_shutdown() or (request.acknowledged and request.task.acks_late):
             return
-        log.error("%s[%s] is requeued, because Celery could not finish it: %r", request.name, request.id, error)
         self._note(error, trace)
         state.task_ready(request)
+        if request.acknowledged:
+            log.error("%s[%s] has failed, and Celery could not finish it: %r", request.name, request.id, error)
+            self._report()
+            return
+        log.error("%s[%s] is requeued, because Celery could not finish it: %r", request.name, request.id, error)
         request.reject(requeue=True)
+
+    def _is_failure(self, info: Any) -> bool:
+        """The type is asked, too, because Celery replaces an exception that it cannot pickle."""
+        error = _error_of(info)
+        expected = (Retry, Ignore, *self._request.task.throws)
+        is_expected_type = isinstance(info.type, type) and issubclass(info.type, expected)
+        return not is_expected_type and not isinstance(error, expected)
+
+    def _report(self) -> None:
+        if not _is_cold_shutdown():
+            self._request.message.fail()
 
     def _note_info(self, info: Any) -> None:
         error = _error_of(info)
         self._note(error, info.traceback)
-        if isinstance(error, Reject) and not error.requeue and not _CELERY_REPORTS_REJECTS:
+        is_dead = isinstance(error, Reject) and not error.requeue and self._request.task.acks_late
+        if is_dead and not _CELERY_REPORTS_REJECTS:
             dead_tasks.report(self._consumer, self._request.message, error)
 
     def _note(self, error: BaseException, trace: str) -> None:
         if not _is_cold_shutdown():
-            self._request.message.failure = reason_of(error, trace)
+            self._request.message.failure = failure_of(self._request.type, error, trace)
 
 
 def _error_of(info: Any) -> Any:

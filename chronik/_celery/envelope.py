@@ -11,6 +11,7 @@ import msgspec
 from celery.exceptions import Retry
 from kombu.utils import json
 
+from chronik._celery.reasons import failure_of
 from chronik._jobs.client.labels import retry_headers
 from chronik._jobs.dead_letters import RESENT_FOR
 from chronik._jobs.delays import DELIVER_AT, due_time_ms
@@ -59,7 +60,8 @@ def to_record(message: Envelope, now_ms: int, error: BaseException | None = None
     }
     retries = message.headers.get("retries")
     if message.is_task and isinstance(retries, int) and retries > 0:
-        headers.update(retry_headers(error or Retry("the task has asked for another try"), retries))
+        reason = failure_of(message.headers.get("task"), error or Retry("the task has asked for another try"))
+        headers.update(retry_headers(reason, retries))
     body = message.body.encode(message.content_encoding or "utf-8") if isinstance(message.body, str) else message.body
     key = _bytes(message.headers.get(KEY_HEADER)) or task_id
     return Record(0, now_ms, key, body, [(name, value) for name, value in headers.items() if value is not None])

@@ -1,6 +1,8 @@
 """Hooks in Celery's worker.
 
-They tell the broker when a redelivered task starts, so that a task that was only prefetched uses up no attempt. And they report dead tasks.
+They tell the broker when a redelivered task starts, so that a task that was only prefetched uses up no attempt. And they report dead tasks,
+and connect the modules that drop lost tasks (`starts`), report failed ones (`endings`) and cancel revoked ones (`revoked_tasks`).
+Those import Celery's worker, which callers do not need.
 """
 
 from __future__ import annotations
@@ -28,8 +30,12 @@ class DeadTasks(bootsteps.StartStopStep):  # type: ignore[misc]
 
     requires = ("celery.worker.consumer.tasks:Tasks",)
     _watches_pool = False
+    _revoked_tasks: Any = None
 
     def start(self, consumer: Any) -> None:
+        from chronik._celery.endings import watch_pool
+        from chronik._celery.revoked_tasks import RevokedTasks
+
         channel = consumer.task_consumer.channel
         if not isinstance(channel, Channel):
             return
@@ -40,18 +46,26 @@ class DeadTasks(bootsteps.StartStopStep):  # type: ignore[misc]
         consumer.on_decode_error = partial(dead_tasks.reject_undecodable, consumer)
         consumer.task_consumer.on_decode_error = consumer.on_decode_error
         if not self._watches_pool:
-            from chronik._celery.endings import watch_pool  # it imports Celery's worker, which callers do not need
-
             self._watches_pool = True
             watch_pool(consumer)
+        self.stop(consumer)
+        self._revoked_tasks = RevokedTasks(consumer, channel)
+
+    def stop(self, consumer: Any) -> None:
+        if self._revoked_tasks is not None:
+            self._revoked_tasks.stop()
+            self._revoked_tasks = None
 
 
 def _on_init(sender: Any, **_: Any) -> None:
     """Mingle gives a new worker the revoked tasks of the others. Like Gossip, it runs only with brokers that it knows to broadcast."""
     from celery.worker.consumer import Gossip, Mingle
 
+    from chronik._celery.starts import watch_start  # before the pool forks
+
     Mingle.compatible_transports.add(SCHEME)
     Gossip.compatible_transports.add(SCHEME)
+    signals.task_received.connect(watch_start)
     signals.task_received.connect(_on_received)
     signals.task_prerun.connect(_on_start)
     sender.app.steps["consumer"].add(DeadTasks)

@@ -5,6 +5,7 @@ A leader knows jobs only by their offsets. The client reads their keys and value
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from hashlib import blake2b
@@ -19,11 +20,13 @@ ACTION_RECORDS_MAX = 2_000
 """One request acts on at most so many jobs."""
 KEY_BYTES_MAX = 64
 HEADLINE_CHARACTERS_MAX = 200
-EXCEPTION_CHARACTERS_MAX = 80
+EXCEPTION_CHARACTERS_MAX = 140
 LABEL_CHARACTERS = 12
 """A leader stores the group of a letter in so many characters before its exception."""
 FAILURE_HEADER, FAILURES_HEADER = "chronik.failure", "chronik.failures"
 """A record that repeats a failed job, as Celery's retries do, has the exception and the number of failed attempts in these."""
+_VARIABLE = re.compile(r"""[0-9@/]|^['"]""")
+"""A word with this is probably an id, an address or a value."""
 
 
 class JobState(StrEnum):
@@ -67,13 +70,26 @@ def headline_of(reason: str) -> str:
 
 
 def exception_of(headline: str) -> str:
-    """Return the type, by which failures are grouped."""
-    return headline[:EXCEPTION_CHARACTERS_MAX].partition(":")[0]
+    """Return the name by which failures are grouped: the type, as in `KeyError` or `KeyError in shop.pay`. A rejection adds its reason.
+
+    The name of a name is that name, so a leader may store it in place of the headline.
+    """
+    kind, _, message = headline.partition(":")
+    if not kind.partition(" ")[0].endswith("Reject"):
+        return kind[:EXCEPTION_CHARACTERS_MAX]
+    words = ["*" if _VARIABLE.search(word) else word for word in message.partition(":")[0].split()]
+    return f"{kind}: {' '.join(words)}"[:EXCEPTION_CHARACTERS_MAX].rstrip(": ")
+
+
+def is_named(wanted: str, exception: str) -> bool:
+    """Return whether a filter selects this result of `exception_of`. A type alone selects it for all tasks and reasons."""
+    kind = exception.partition(":")[0]
+    return wanted in (exception, kind, kind.partition(" in ")[0])
 
 
 def letter_exception(reason: str) -> str:
     """Return the type, by which dead letters are grouped."""
-    return exception_of(headline_of(reason))[: EXCEPTION_CHARACTERS_MAX - LABEL_CHARACTERS]
+    return exception_of(headline_of(reason))[: EXCEPTION_CHARACTERS_MAX - LABEL_CHARACTERS].rstrip(": ")
 
 
 def portions(offsets: Iterable[range], size: int) -> Iterator[list[range]]:
@@ -123,6 +139,18 @@ class JobQuery(msgspec.Struct, frozen=True, omit_defaults=True):
     """It asks only for `JobAnswer.position`."""
     soonest: Soonest | None = None
     """The leader may leave out the other spans that it has read. Nodes of 0.6.0 leave out none, so the client still has to choose."""
+    failed: bool = False
+    """It also asks for `JobAnswer.failed`."""
+
+
+class FailedJobs(msgspec.Struct, frozen=True):
+    """So many jobs of a queue have ended with one exception, and have no dead letter. The other fields describe the last of them."""
+
+    exception: str
+    jobs: int
+    last_ms: int
+    offset: int
+    reason: str
 
 
 class JobSpan(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -169,6 +197,10 @@ class JobAnswer(msgspec.Struct, frozen=True):
     """It is the whole position of the queue or index, for a mirror, or empty if there is none. Nodes of 0.6.0 leave it None."""
     takes_position: bool = False
     """The cluster lets a reset give it a whole position. Only an answer with `position` says so."""
+    failed: list[FailedJobs] = []
+    """This leader has counted them, whatever the offsets of the query."""
+    keeps_failed: bool = False
+    """The group makes dead letters of further ones. Only an answer with `failed` says so."""
 
 
 class ActionResult(msgspec.Struct, frozen=True):

@@ -38,23 +38,41 @@ class JobFacts(RecordPlace):
 
 
 @dataclass(frozen=True)
+class FailedTask(RecordPlace):
+    """A task that has ended with an exception. `reason`: that exception, with the traceback if the leader still has it."""
+
+    time_ms: int
+    reason: str
+
+
+@dataclass(frozen=True)
 class JobFailure:
-    """The jobs whose last exception has one type, by state. The most frequent types have an `example` with its message."""
+    """The jobs whose last exception has one type, by state. The most frequent types have an `example` with its message.
+
+    `failed`: tasks of Celery or Taskiq that have ended with it, and have no dead letter. `last_failed`: the newest of these.
+    """
 
     exception: str
     example: str
     states: dict[State, int]
+    failed: int = 0
+    last_failed: FailedTask | None = None
 
 
 @dataclass(frozen=True)
 class JobSummary:
-    """The jobs of a group by state. `hidden`: topics that are left out, because the user may not read them. The dead may then be unknown."""
+    """The jobs of a group by state. `hidden`: topics that are left out, because the user may not read them. The dead may then be unknown.
+
+    `failed`: the sum of the failures' `failed`. `advice`: how to keep such tasks, unless there are none or the group does that now.
+    """
 
     group: str
     topics: list[str]
     states: dict[State, int | None]
     failures: list[JobFailure]
     hidden: list[str]
+    failed: int = 0
+    advice: str | None = None
 
 
 @dataclass(frozen=True)

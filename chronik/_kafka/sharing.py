@@ -25,6 +25,8 @@ NO_DELAY = -1
 DELAY_MS_MAX = 365 * 86_400_000
 FAILURES_MAX = 4095
 """A leader counts the failures of a record up to this number."""
+CANCELLED = "An operator has cancelled the job."
+"""A leader refuses the renewal of a cancelled job with this message. It is part of the protocol."""
 REASON_BYTES_MAX = 4096
 _OMISSION = b"\n[...]\n"
 

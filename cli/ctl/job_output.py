@@ -11,7 +11,8 @@ from chronik._base.terminal import ONE_LINE
 from chronik._formats.json_jobs import job_to_json
 from chronik._jobs.client.listing import STATES, JobRow, JobRows, name_of
 from chronik._jobs.client.paging import SEARCH_JOBS_MAX
-from chronik._jobs.reports import JobFacts, JobSummary
+from chronik._jobs.queries import is_named
+from chronik._jobs.reports import JobFacts, JobFailure, JobSummary
 from chronik._jobs.settings import ALL_TOPICS
 from cli.ctl.exits import Exit
 from cli.ctl.output import Answer, table
@@ -38,16 +39,57 @@ def pause_line(topics: list[str]) -> str:
 
 def summary(found: JobSummary, paused_topics: list[str] | None) -> Answer:
     counts = [f"{jobs} {state}" for state, jobs in found.states.items() if jobs or (jobs == 0 and state != "dying")]
+    if found.failed:
+        counts.append(f"{found.failed} failed")
     text = [f"Group {found.group}: {', '.join(counts)}", f"Topics: {', '.join(found.topics) or 'none that you may see'}"]
     if paused_topics:
         text.append(pause_line(paused_topics))
     if found.failures:
-        rows: list[dict[str, Any]] = [dict(one.states.items(), example=one.example.translate(ONE_LINE)) for one in found.failures]
-        columns: dict[str, str] = {state: state.upper() for state in STATES if any(state in row for row in rows)}
-        text += ["", *table(rows, columns | {"example": "EXCEPTION, WITH ONE OF ITS MESSAGES"})]
-        arguments = shlex.join([found.group, "--exception", found.failures[0].exception]).translate(ONE_LINE)
-        text += ["", f"To list them: chronik jobs {arguments}"]
+        rows = [_failure_row(one) for one in found.failures]
+        columns: dict[str, str] = {name: name.upper() for name in (*STATES, "failed") if any(name in row for row in rows)}
+        if found.failed:
+            columns["last"] = "LAST FAILED"
+        text += ["", *table(rows, columns | {"example": "EXCEPTION, WITH ONE OF ITS MESSAGES"}), ""]
+    listed = next((one for one in found.failures if one.states), None)
+    if listed is not None:
+        text.append(f"To list them: {_command(found.group, '--exception', listed.exception)}")
+    failed = next((one for one in found.failures if one.failed), None)
+    if failed is not None:
+        text.append(f"For the traceback of the last failed task: {_command(found.group, '--failed', '--exception', failed.exception)}")
+    if found.advice:
+        text.append(found.advice.translate(ONE_LINE))
     return unless_hidden(Answer(asdict(found) | {"paused_topics": paused_topics}, text), found.hidden)
+
+
+def _failure_row(failure: JobFailure) -> dict[str, Any]:
+    row: dict[str, Any] = dict(failure.states.items(), example=failure.example.translate(ONE_LINE))
+    if failure.last_failed is not None:
+        row |= {"failed": failure.failed, "last": _ago(failure.last_failed.time_ms)}
+    return row
+
+
+def _ago(time_ms: int) -> str:
+    return f"{duration(max(1000 * time.time() - time_ms, 0))} ago"
+
+
+def _command(*arguments: str) -> str:
+    return f"chronik jobs {shlex.join(arguments)}".translate(ONE_LINE)
+
+
+def failed_tasks(found: JobSummary, exception: str | None) -> Answer:
+    """Show the last failed task of each exception, with its traceback."""
+    failures = [one for one in found.failures if one.failed and (exception is None or is_named(exception, one.exception))]
+    text = []
+    for failure in failures:
+        last = failure.last_failed
+        assert last is not None
+        text.append(f"{failure.failed} failed, the last at {name_of(last)}, {_ago(last.time_ms)}:")
+        text += [*(line.translate(ONE_LINE) for line in last.reason.splitlines()), ""]
+    if not failures:
+        text.append("no failed tasks are counted; --dead lists those that are kept as dead letters")
+    elif found.advice:
+        text.append(found.advice.translate(ONE_LINE))
+    return unless_hidden(Answer({"group": found.group, "failures": list(map(asdict, failures))}, text), found.hidden)
 
 
 def listing(group: str, page: JobRows, hidden: list[str], registry: Registry | None, whole: bool) -> Answer:

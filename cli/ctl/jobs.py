@@ -47,6 +47,7 @@ def jobs(
     delayed: Annotated[bool, typer.Option("--delayed", help="Jobs that were sent for later.")] = False,
     waiting: Annotated[bool, typer.Option("--waiting", help="Jobs that wait for a worker, or for their key.")] = False,
     dead: Annotated[bool, typer.Option("--dead", help="Jobs that are given up, and neither resent nor discarded.")] = False,
+    failed: Annotated[bool, typer.Option("--failed", help="The last traceback of each kind of failed task that has no dead letter.")] = False,
     key: Annotated[list[str] | None, typer.Option("--key", help="Only this key, or this id of a task.")] = None,
     search: Annotated[list[str] | None, typer.Option("--search", help="Only jobs with this text in their key, task or value.")] = None,
     topic: Topic = None,
@@ -77,8 +78,12 @@ def jobs(
     states = tuple(state for state in STATES if flags[state])
     selection = _selection(job, _single("--topic", topic), _single("--key", key), _single("--exception", exception), _single("--search", search))
     budget = Budget(jobs_max=SEARCH_JOBS_MAX) if search else Budget()
+    if failed and (words or states or key or search or limit or start):
+        raise usage("failed tasks are only counted, so --failed takes only --topic and --exception; --dead has those that are kept")
     with session.kafka() as client:
         board = JobListing(client, group, selection, states or STATES)
+        if failed:
+            return job_output.failed_tasks(board.summary(), selection.exception)
         if action:
             plan = _plan_among(board, action, names) if len(names) > 1 else _plan(board, action, job)
             return _act(session, client, plan, board.hidden, dry_run, yes, force)

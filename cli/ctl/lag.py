@@ -116,7 +116,7 @@ def waiting_lines(group: Mapping[str, Any]) -> list[str]:
 
 def _failure_lines(group: Mapping[str, Any]) -> list[str]:
     jobs = f"chronik jobs {shlex.quote(group.get('group', ''))}"
-    lines = [f"the jobs of {topic} only fail; see {jobs} --retrying" for topic in group.get("failing_topics", ())]
+    lines = [f"the jobs of {topic} only fail; see {jobs}" for topic in group.get("failing_topics", ())]
     if group.get("open_letters"):
         lines.append(f"{counted(group['open_letters'], 'open dead letter')} to resend or discard; see {jobs} --dead")
     return lines + [f"{one['reason']} ({one['code']}): {one['action']}" for one in group.get("problems", ())]

@@ -17,7 +17,7 @@ ENDINGS = ["success", "failure", "retry", "ignore", "reject", "requeue", "exit",
 
 def kind_of(reason):
     """Celery treats an exit as a lost worker; only some pools pass the exception on."""
-    return reason.partition(":")[0].rpartition(".")[2].replace("SystemExit", "WorkerLostError")
+    return reason.partition(" in ")[0].rpartition(".")[2].replace("SystemExit", "WorkerLostError")
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo", *(["gevent"] if find_spec("gevent") else [])])
@@ -51,7 +51,7 @@ def test_each_ending_settles_its_task(kafka, tmp_path, pool):
         assert "expired" not in shop.counts("start")
         retries = [dict(record.headers) for record in kafka.records(f"{shop.namespace}.celery") if record.key == b"retry"]
         marks = [(one.get("chronik.failure"), one.get("chronik.failures")) for one in retries]
-        assert marks == [(None, None), (b"KeyError: 'sku'", b"1"), (b"KeyError: 'sku'", b"2")]
+        assert marks == [(None, None), (b"KeyError in end: 'sku'", b"1"), (b"KeyError in end: 'sku'", b"2")]
         with client_of(kafka) as client:
             assert f"{socket.gethostname()}:{shop.workers['one'].pid}:celery:" in str(describe_members(client, shop.group))
 

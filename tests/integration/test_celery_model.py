@@ -1,4 +1,7 @@
-"""Random kills of real workers and nodes: every accepted task has run or is a dead letter, none ran early, and without faults none ran twice."""
+"""Random kills of real workers and nodes, while tasks fail and are cancelled.
+
+Every accepted task has run, is cancelled or is a dead letter. None ran early or after it was revoked, and without faults none ran twice.
+"""
 
 import time
 from collections import Counter
@@ -8,16 +11,21 @@ from random import Random
 import pytest
 from kombu.exceptions import OperationalError
 
+from chronik._jobs.settings import KEEPS_FAILED
 from tests.examples import some
 from tests.integration.shop.workers import Shop
 
 pytestmark = pytest.mark.slow
 QUEUES = ("red", "green", "blue")
 FLAGS = ("--queues", ",".join(QUEUES), "--concurrency", "2", "--without-mingle")
+KINDS = {"work": 80, "unknown": 5, "bad.late": 8, "bad.early": 7}
 
 
 class Model:
-    """`due`: the earliest start of each accepted task. `unsure`: those for which `delay()` has raised. `doomed`: those that reject themselves."""
+    """`due`: the earliest start of each accepted task. `unsure`: those for which `delay()` has raised. `kinds`: the task of each name.
+
+    `cancelled`: an operator has tried to cancel them. `prevented`: that has succeeded before their time.
+    """
 
     def __init__(self, shop, seed):
         self.shop = shop
@@ -25,29 +33,46 @@ class Model:
         self.names = count()
         self.due = {}
         self.unsure = set()
-        self.doomed = set()
+        self.kinds = {}
+        self.cancelled = set()
+        self.prevented = set()
         self.dead_node = None
+        shop.kafka.configure_group(shop.group, {KEEPS_FAILED: "true"})
         for _ in range(2):
             self.start_worker()
+
+    def accepted(self, *kinds):
+        return {name for name in self.due if self.kinds[name] in kinds}
 
     def start_worker(self):
         name = f"worker{next(self.names)}"
         self.shop.start(name, self.random.choice(("prefork", "threads", "solo")), *FLAGS)
         self.shop.wait_until_ready(name)
 
+    def send_one(self, kind, argument, countdown):
+        name = f"task{next(self.names)}"
+        self.kinds[name] = kind
+        due_s = time.time() + (countdown or 0)
+        try:
+            self.shop.send(kind, name, argument, task_id=name, countdown=countdown, queue=self.random.choice(QUEUES))
+            self.due[name] = due_s
+        except OperationalError:
+            self.unsure.add(name)
+        return name
+
     def send(self):
-        for _ in range(self.random.randint(5, 25)):
-            name, countdown = f"task{next(self.names)}", self.random.choice((None, None, 0.3, 2))
-            is_doomed = self.random.random() < 0.05
-            task = ("unknown", name) if is_doomed else ("work", name, self.random.choice((0, 0, 0.02, 0.2)))
-            due_s = time.time() + (countdown or 0)
-            try:
-                self.shop.send(*task, countdown=countdown, queue=self.random.choice(QUEUES))
-                self.due[name] = due_s
-            except OperationalError:
-                self.unsure.add(name)
-            if is_doomed:
-                self.doomed.add(name)
+        for kind in self.random.choices(list(KINDS), KINDS.values(), k=self.random.randint(5, 25)):
+            argument = self.random.choice((0, 0, 0.02, 0.2)) if kind == "work" else "key"
+            self.send_one(kind, argument, self.random.choice((None, None, 0.3, 2)))
+
+    def cancel(self):
+        """The slow tasks fill the pools, so the later ones are fetched ahead."""
+        slow = [self.send_one("work", 1.5, None) for _ in range(8)]
+        delayed = [self.send_one("work", 0, 3) for _ in range(2)]
+        for name in (*slow[-3:], *delayed):
+            self.cancelled.add(name)
+            if self.shop.act("cancel", name).changed and time.time() < self.due.get(name, 0):
+                self.prevented.add(name)
 
     def replace_worker(self):
         assert self.shop.stop(self.random.choice(sorted(self.shop.workers))) == 0
@@ -55,8 +80,7 @@ class Model:
 
     def replace_idle_worker(self):
         """Celery's pool can drop the result of a task that it gets just as it stops, and then never acknowledges it. That counts as a fault."""
-        self.shop.wait(lambda: self.due.keys() - self.doomed <= self.shop.counts("end").keys())
-        self.shop.wait_until_done()
+        self.wait_for_ends("unknown", "bad.late", "bad.early")
         self.replace_worker()
 
     def kill_worker(self):
@@ -70,25 +94,47 @@ class Model:
             self.shop.kafka.restart(self.dead_node)
             self.dead_node = None
 
-    def run(self, steps):
+    def wait_for_ends(self, *dying):
+        self.shop.wait(lambda: self.accepted("work") - self.cancelled <= self.shop.counts("end").keys())
+        self.shop.wait(lambda: self.accepted(*dying) <= set(self.shop.dead_letters()))
+        self.shop.wait_until_done()
+
+    def run(self, steps, dying):
         """Each step meets tasks that are waiting and running."""
         for step in self.random.sample(steps, len(steps)):
             self.send()
             step()
-        self.shop.wait(lambda: self.due.keys() <= self.shop.counts("end").keys() | set(self.shop.dead_letters()))
-        self.shop.wait_until_done()
+        self.wait_for_ends(*dying)
+        revoked_at = {note["name"]: note["at"] for note in self.shop.notes("revoked")}
+        assert revoked_at.keys() <= self.cancelled
         for note in self.shop.notes("start"):
-            assert note["name"] in self.unsure or note["at"] >= self.due[note["name"]]
-        assert set(self.shop.dead_letters()) - self.unsure == self.doomed - self.unsure
+            name = note["name"]
+            assert name in self.unsure or self.due[name] <= note["at"] < revoked_at.get(name, time.time())
+            assert name not in self.prevented
+        assert all(self.kinds[name] != "work" for name in self.shop.dead_letters())
+
+    def mend_and_resend(self):
+        letters = {name for name in self.shop.dead_letters() if self.kinds[name] != "unknown"}
+        assert not letters & self.shop.counts("end").keys()
+        (self.shop.folder / "mended").touch()
+
+        def resend_and_look():
+            self.shop.act("resend", exception="KeyError")  # the newest letters may not have been listed
+            return letters <= self.shop.counts("end").keys()
+
+        self.shop.wait(resend_and_look)
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in some(range(1, 10)))])
 def test_every_accepted_task_runs(kafka_cluster, tmp_path, seed):
     with Shop(kafka_cluster, tmp_path) as shop:
         model = Model(shop, seed)
-        model.run([model.send, model.replace_idle_worker, model.replace_idle_worker])
+        model.run([model.send, model.cancel, model.replace_idle_worker, model.replace_idle_worker], ("unknown", "bad.late", "bad.early"))
         assert not model.unsure
         starts = shop.counts("start")
-        assert not [note for note in shop.notes("start") if starts[note["name"]] > 1]
-        assert starts == shop.counts("end") == Counter(model.due.keys() - model.doomed)
-        model.run([model.kill_worker] * 3 + [model.kill_or_restart_node] * 4 + [model.send, model.replace_worker])
+        assert set(starts.values()) == {1}
+        assert starts.keys() - model.cancelled == model.accepted("work", "bad.late", "bad.early") - model.cancelled
+        assert Counter(shop.dead_letters()) == Counter(model.accepted("unknown", "bad.late", "bad.early"))
+        faults = [model.kill_worker] * 3 + [model.kill_or_restart_node] * 4 + [model.replace_worker]
+        model.run([*faults, model.send, model.cancel, model.cancel], ("unknown", "bad.late"))  # without acks_late, a task dies with its worker
+        model.mend_and_resend()

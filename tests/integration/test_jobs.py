@@ -100,7 +100,7 @@ def test_a_retrying_task_of_celery_runs_now(cluster, tmp_path):
     with started(tmp_path, f"chronik://{cluster.bootstrap.split(',')[0]}", *worker):
         wait_until("the retry", lambda: "zoe" in run(cluster, "jobs celery.workers --retrying"))
         (job,) = get(cluster, "/admin/jobs?group=celery.workers&key=task-1&state=retrying")["jobs"]
-        assert (job["task"]["name"], job["attempt"], job["exception"]) == ("mail", 2, "OSError: no relay")
+        assert (job["task"]["name"], job["attempt"], job["exception"]) == ("mail", 2, "OSError in mail: no relay")
         assert job["attempts_max"] is None
         for text, count in {"ZO": 1, "mai": 1, "sk-1": 1, "callbacks": 0}.items():
             assert len(get(cluster, f"/admin/jobs?group=celery.workers&search={text}")["jobs"]) == count

@@ -8,8 +8,12 @@ from contextlib import asynccontextmanager
 import pytest
 
 import chronik
+from chronik._jobs.client.listing import JobListing
+from chronik._jobs.client.unfinished import Selection
+from chronik._jobs.settings import KEEPS_FAILED
+from chronik._kafka.client.sharing.holdings import Holdings
 from tests.conditions import WAIT_S
-from tests.topics.support import reasons, started
+from tests.topics.support import client_of, reasons, started
 
 taskiq = pytest.importorskip("taskiq")
 tasks = chronik.Topic("taskiq", bytes)
@@ -74,7 +78,7 @@ async def test_each_ending_settles_its_task(kafka, broker, released):
         await kafka.async_wait_for(lambda: calls["new"] and kafka.lag("taskiq") == 0)
     assert "Taskiq cannot read the message" in reasons(kafka, "taskiq", 1)[0]
     marks = [(one.headers["chronik.failure"], one.headers["chronik.failures"]) for one in tasks.read() if "chronik.failure" in one.headers]
-    assert marks == [("KeyError: 'sku'", "1"), ("KeyError: 'sku'", "2")]
+    assert marks == [("KeyError in end: 'sku'", "1"), ("KeyError in end: 'sku'", "2")]
 
 
 @pytest.mark.parametrize("step", ["pre_execute", "on_error", "post_execute"])
@@ -138,3 +142,62 @@ async def test_a_crash_costs_the_tasks_that_wait_for_a_place_no_attempt(kafka, b
         with started(tmp_path, kafka.celery_url(), sys.executable, "-c", CRASHING) as process:
             assert process.wait(WAIT_S) == 9
     assert sorted(await attempts_of_the_rest(kafka)) == [1, 1, 1, 2]
+
+
+def listing(kafka, work, **selection):
+    with client_of(kafka) as client:
+        return work(JobListing(client, "taskiq", Selection(**selection)), client)
+
+
+def summary(kafka):
+    return listing(kafka, lambda jobs, _: jobs.summary())
+
+
+@pytest.mark.parametrize("ack_type", ["when_saved", "when_received"])
+async def test_failed_tasks_are_counted_or_kept(kafka, broker, ack_type):
+    broker.add_middlewares(taskiq.SimpleRetryMiddleware())
+    prices, paid = {}, []
+
+    @broker.task("shop:pay", ack_type=ack_type, retry_on_error=True, max_retries=2)
+    def pay(item):
+        paid.append(prices[item])
+
+    await pay.kiq("tea")
+    async with receiving(broker):
+        await kafka.async_wait_for(lambda: kafka.lag("taskiq") == 0 and summary(kafka).failed)
+        (failure,) = summary(kafka).failures
+        assert (failure.exception, failure.failed, failure.states) == ("KeyError in shop.pay", 1, {})
+        assert failure.last_failed.reason.splitlines()[3].endswith("in pay")
+
+        kafka.configure_group("taskiq", {KEEPS_FAILED: "true"})
+        await pay.kiq("rum")
+        await kafka.async_wait_for(lambda: summary(kafka).states["dead"])
+        prices["rum"] = 7
+        assert listing(kafka, lambda jobs, client: jobs.plan("resend").apply(client)).changed == 1
+        await kafka.async_wait_for(lambda: paid == [7] and kafka.lag("taskiq") == 0)
+    assert summary(kafka).failed == 1
+
+
+async def test_a_cancelled_task_that_waits_for_a_place_never_begins(kafka, broker, monkeypatch):
+    from taskiq.brokers.inmemory_broker import InmemoryResultBackend
+
+    broker.with_result_backend(InmemoryResultBackend())
+    begun, lost, go = [], [], asyncio.Event()
+    lose = Holdings.lose
+    monkeypatch.setattr(Holdings, "lose", lambda holdings, job, *rest: (lose(holdings, job, *rest), lost.append(job))[0])
+
+    @broker.task("wait")
+    async def wait(number):
+        begun.append(number)
+        await go.wait()
+
+    sent = [await wait.kiq(number) for number in range(13)]
+    async with receiving(broker):
+        await kafka.async_wait_for(lambda: len(begun) == 10 and summary(kafka).states["running"] == 13)
+        listing(kafka, lambda jobs, client: jobs.plan("cancel").apply(client), topic="taskiq", partition=0, offset=11)
+        await kafka.async_wait_for(lambda: lost)
+        go.set()
+        await kafka.async_wait_for(lambda: kafka.lag("taskiq") == 0)
+        assert "cancelled" in str((await sent[11].wait_result(timeout=WAIT_S)).error)
+    assert sorted(begun) == [*range(11), 12]
+    assert not summary(kafka).failures

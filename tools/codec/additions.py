@@ -156,7 +156,8 @@ def _job_changes(request: StructSchema, response: StructSchema) -> Roots:
 
 def _notes(request: StructSchema, response: StructSchema) -> Roots:
     note = _own(_field("reason", "string")), _own(_field("delay_ms", "int64", default=-1), 1), _own(_field("is_postponed", "bool"), 2)
-    return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note), response
+    is_late = _own(_field("is_late", "bool"), 3)
+    return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note, is_late), response
 
 
 def _share_fetch(request: StructSchema, response: StructSchema) -> Roots:

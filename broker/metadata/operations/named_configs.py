@@ -14,13 +14,18 @@ from broker.settings.client_metrics import CLIENT_METRICS_SETTINGS, subscription
 from broker.settings.groups import GROUP_SETTINGS, check_group_configs
 from broker.settings.share_groups import KEY_ORDER, RETENTION_HOLD
 from chronik._jobs.limits import BURST_SIGN, DECLARED, LIMIT_SETTINGS, RATE, read_entries, read_rate
-from chronik._jobs.settings import PAUSED_TOPICS
+from chronik._jobs.settings import KEEPS_FAILED, PAUSED_TOPICS
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 GROUPS_MAX = 10_000
 CHARACTERS_MAX = 4096
 """Of the name and the settings of one resource."""
-_LEVELS = {RETENTION_HOLD: RELEASE_0_3, KEY_ORDER: RELEASE_0_5, **dict.fromkeys((PAUSED_TOPICS, *LIMIT_SETTINGS), RELEASE_0_6)}
+_LEVELS = {
+    RETENTION_HOLD: RELEASE_0_3,
+    KEY_ORDER: RELEASE_0_5,
+    KEEPS_FAILED: RELEASE_0_7,
+    **dict.fromkeys((PAUSED_TOPICS, *LIMIT_SETTINGS), RELEASE_0_6),
+}
 """Settings that older nodes would refuse or ignore."""
 
 Configs = Mapping[str, str]

@@ -34,7 +34,10 @@ def share_metrics(shares: ShareService) -> Iterator[Family]:
     yield Family("chronik_share_records_total", COUNTER, "Records of share groups, by what has happened to them.", events)
     states: Counter[tuple[str, str, str]] = Counter()
     failed: Counter[tuple[str, str, str]] = Counter()
+    attempts: Counter[tuple[str, str, str]] = Counter()
     for queue in shares.table.queues():
+        for exception, count in queue.ledger.failures.attempts(shares.context.wall_time_ms()).items():
+            attempts[queue.group, queue.partition.topic, exception] += count
         jobs = queue.jobs()
         for outcome, count in (("dead", jobs.dead), ("lost", jobs.lost)):
             failed[queue.group, queue.partition.topic, outcome] += count
@@ -47,6 +50,8 @@ def share_metrics(shares: ShareService) -> Iterator[Family]:
     )
     samples = tuple(Sample({"group": group, "topic": topic, "outcome": outcome}, count) for (group, topic, outcome), count in failed.items())
     yield Family("chronik_share_failed_records", GAUGE, "Records that are dead or lost, since the group began or was reset.", samples)
+    samples = tuple(Sample({"group": group, "topic": topic, "exception": name}, count) for (group, topic, name), count in attempts.items())
+    yield Family("chronik_share_failures_total", COUNTER, "Failed attempts and tasks by their exception, which includes a task's name.", samples)
 
 
 def runnable_metric(by_group: Mapping[str, Mapping[str, int]]) -> Family:

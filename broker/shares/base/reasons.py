@@ -10,6 +10,8 @@ from broker.partition.runs import Run
 REASONS_BYTES = 16 << 20
 TRACEBACKS_BYTES = 8 << 20
 ENTRY_BYTES = 200
+LAST_FAILURE = range(1)
+"""Of the jobs that have ended with one exception, only the last reason is kept, under this offset. Its owner is the queue with the exception."""
 
 
 class ReasonCache:

@@ -8,7 +8,7 @@ from broker.partition.partition import Partition
 from broker.settings.groups import GroupSettings
 from broker.settings.share_groups import RETENTION_HOLD
 from broker.shares.base.limits import GroupLimits
-from chronik._jobs.settings import ALL_TOPICS, PAUSED_TOPICS
+from chronik._jobs.settings import ALL_TOPICS, KEEPS_FAILED, PAUSED_TOPICS
 
 
 class ShareSettings(NamedTuple):
@@ -29,6 +29,8 @@ class ShareSettings(NamedTuple):
     stores_endings: bool
     """The upgrade to 0.6.0 is finalized, so a run may store how its last delivery has ended."""
     paused_topics: frozenset[str]
+    keeps_failed: bool
+    """A job that is accepted with a failure becomes a dead letter."""
 
     @staticmethod
     def of(group: GroupSettings, stores_endings: bool = True) -> ShareSettings:
@@ -47,6 +49,7 @@ class ShareSettings(NamedTuple):
             limits=GroupLimits(group),
             stores_endings=stores_endings,
             paused_topics=frozenset(group.text(PAUSED_TOPICS).split(",")),
+            keeps_failed=group.flag(KEEPS_FAILED),
         )
 
     def pauses(self, topic: str) -> bool:

@@ -6,10 +6,12 @@ from collections.abc import Callable, Sequence
 
 from broker.partition.runs import Run
 from broker.shares.base.context import EXPIRED
+from broker.shares.base.reasons import LAST_FAILURE
 from broker.shares.delivery.queue import Queue
 from broker.shares.state.acknowledgements import Acknowledgement
+from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import NO_DELAY, CallRules, shortened
+from chronik._kafka.sharing import CANCELLED, NO_DELAY, CallRules, Verdict, shortened
 
 
 def reclaim(queue: Queue, member: str, acknowledgements: Sequence[Acknowledgement], calls: CallRules) -> None:
@@ -42,16 +44,44 @@ def acknowledge(queue: Queue, member: str, acknowledgements: Sequence[Acknowledg
     acknowledgements = queue.cancelled_locks.filtered(acknowledgements, context.clock.now_ms())
     if queue.is_overfull():
         acknowledgements = [one._replace(delay_ms=NO_DELAY) for one in acknowledgements]
+    settings = queue.settings()
+    verdicts: list[Acknowledgement] = []
+    of_finished: list[Acknowledgement] = []
+    for one in acknowledgements:
+        if one.is_late and queue.ledger.first_not_held(member, one.first, one.stop) is not None:
+            of_finished.append(one)
+        else:
+            verdicts.append(one._replace(verdict=Verdict.REJECT) if settings.keeps_failed and one.is_failure else one)
     try:
-        queue.ledger.acknowledge(member, acknowledgements, queue.settings(), context.clock.now_ms(), context.wall_time_ms())
+        queue.ledger.acknowledge(member, verdicts, settings, context.clock.now_ms(), context.wall_time_ms())
     except KafkaError as error:
+        _check_not_cancelled(queue, verdicts)
         _maybe_report_late(queue, error)
         raise
     if only_renews:
         done(ErrorCode.NONE)
-    else:
-        _keep_reasons(queue, acknowledgements)
-        queue.publish(done)
+        return
+    _keep_reasons(queue, verdicts)
+    for one in verdicts:
+        if one.is_late:
+            queue.ledger.failures.note_late(one.first)
+    for one in of_finished:
+        if queue.ledger.failures.note_late(one.first):
+            _fail_finished(queue, one, settings.keeps_failed)
+    queue.publish(done)
+
+
+def _fail_finished(queue: Queue, report: Acknowledgement, keeps_failed: bool) -> None:
+    has_record = queue.partition.kept.count(max(report.first, queue.partition.log_start_offset), report.stop) > 0
+    queue.ledger.fail_finished(report.first, report.reason, keeps_failed and has_record, queue.context.wall_time_ms())
+    _keep_reasons(queue, [report])
+
+
+def _check_not_cancelled(queue: Queue, refused: Sequence[Acknowledgement]) -> None:
+    """A worker repeats each refused verdict alone. It then learns that no other worker will get the job."""
+    is_one_job = len(refused) == 1 and refused[0].stop == refused[0].first + 1
+    if is_one_job and queue.cancelled_locks.has(refused[0].first):
+        raise KafkaError(ErrorCode.INVALID_RECORD_STATE, CANCELLED)
 
 
 def _keep_reasons(queue: Queue, acknowledgements: Sequence[Acknowledgement]) -> None:
@@ -62,7 +92,11 @@ def _keep_reasons(queue: Queue, acknowledgements: Sequence[Acknowledgement]) -> 
         dying = [run for run in queue.ledger.waiting.between(one.first, one.stop) if run.cause]
         for run in dying:
             queue.context.reasons.add(queue.identity, range(run.first, run.stop), text)
-        if not dying:
+        if dying:
+            continue
+        if one.is_failure:
+            queue.context.tracebacks.add((queue.identity, exception_of(headline_of(one.reason))), LAST_FAILURE, text)
+        else:
             queue.context.tracebacks.add(queue.identity, range(one.first, one.stop), text)
 
 

@@ -16,12 +16,24 @@ from broker.partition.shares import Progress
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
 from broker.shares.base.peers import TIMEOUT_MS, PeerCall, called_back
+from broker.shares.base.reasons import LAST_FAILURE
 from broker.shares.delivery.queue import Queue
 from broker.shares.delivery.table import QueueTable
 from broker.shares.reports.job_scan import JobScan
 from broker.shares.reports.unread import has_unread_jobs
 from broker.shares.state.ledger import Ledger
-from chronik._jobs.queries import ACTION_RECORDS_MAX, SPANS_MAX, ActionResult, JobAction, JobAnswer, JobQuery, JobSpan, exception_of, headline_of
+from chronik._jobs.queries import (
+    ACTION_RECORDS_MAX,
+    SPANS_MAX,
+    ActionResult,
+    FailedJobs,
+    JobAction,
+    JobAnswer,
+    JobQuery,
+    JobSpan,
+    exception_of,
+    headline_of,
+)
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 from wal.entry import GroupId
@@ -99,7 +111,15 @@ class JobRequests:
         finished = None
         if not query.spans_max and is_finalized(context.image(), RELEASE_0_7):
             finished = 0 if queue is None else scan.finished(partition.log_start_offset)
-        return JobAnswer(partition.topic_id, wall_ms, settings.read_committed, scan.next_offset, spans, counts, holders, finished=finished)
+        answer = JobAnswer(partition.topic_id, wall_ms, settings.read_committed, scan.next_offset, spans, counts, holders, finished=finished)
+        if queue is None or not query.failed:
+            return answer
+        failed = [self._with_traceback(queue, one) for one in ledger.failures.ended(wall_ms)]
+        return msgspec.structs.replace(answer, failed=failed, keeps_failed=settings.keeps_failed)
+
+    def _with_traceback(self, queue: Queue, failed: FailedJobs) -> FailedJobs:
+        kept = self._context.tracebacks.get((queue.identity, failed.exception), LAST_FAILURE.start).decode()
+        return msgspec.structs.replace(failed, reason=kept or failed.reason)
 
     def _explained(self, queue: Queue, span: JobSpan, whole: bool) -> JobSpan:
         """Add the part of a reason that is not stored, if the leader still has it in memory."""

@@ -14,7 +14,7 @@ from operator import attrgetter
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.runs import Run, Section
 from broker.shares.state.ledger import Ledger
-from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, Soonest, exception_of
+from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, Soonest, exception_of, is_named
 
 SECTIONS_MAX = 40
 """An answer may go through the runs of so many pages."""
@@ -104,7 +104,7 @@ class JobScan:
         query = self._query
         if state not in query.states or not failure.startswith(self._label):
             return False
-        return query.exception is None or self._label + query.exception == exception_of(failure)
+        return query.exception is None or is_named(self._label + query.exception, exception_of(failure))
 
     def _covers(self, run: Run) -> bool:
         return self._query.first < run.stop and run.first < self.next_offset

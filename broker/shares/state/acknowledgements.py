@@ -32,6 +32,13 @@ class Acknowledgement(NamedTuple):
     """This replaces the group's backoff."""
     is_postponed: bool = False
     """The member releases the jobs, but they have not failed."""
+    is_late: bool = False
+    """The member has accepted this job when it began, and now reports its failure."""
+
+    @property
+    def is_failure(self) -> bool:
+        """The jobs have ended with a failure, and their member asks for neither another attempt nor a dead letter."""
+        return self.verdict == Verdict.ACCEPT and bool(self.reason)
 
 
 class Batch(Protocol):
@@ -43,6 +50,7 @@ class Batch(Protocol):
     reason: str
     delay_ms: int
     is_postponed: bool
+    is_late: bool
 
 
 def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Acknowledgement]:
@@ -57,10 +65,12 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A batch needs one acknowledge type, or one for each of its offsets.")
         if not NO_DELAY <= batch.delay_ms <= DELAY_MS_MAX:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"The delay of an acknowledgement must be from 0 to {DELAY_MS_MAX} ms.")
+        if batch.is_late and (first != batch.last_offset or types != [Verdict.ACCEPT] or not batch.reason):
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "A late acknowledgement must accept one offset, and have a reason.")
         for kind, same in groupby(types):
             if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
-            found.append(Acknowledgement(first, stop, Verdict(kind), batch.reason, batch.delay_ms, batch.is_postponed))
+            found.append(Acknowledgement(first, stop, Verdict(kind), batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late))
             first = stop
     return found

@@ -28,6 +28,10 @@ class CancelledLocks:
             return acknowledgements
         return [part for one in acknowledgements for part in self._parts(one)]
 
+    def has(self, offset: int) -> bool:
+        place = bisect_left(self._offsets, offset)
+        return self._offsets[place : place + 1] == [offset]
+
     def _parts(self, whole: Acknowledgement) -> Iterator[Acknowledgement]:
         offsets = [] if whole.verdict.keeps_lock else self._offsets
         inside = offsets[bisect_left(offsets, whole.first) : bisect_left(offsets, whole.stop)]

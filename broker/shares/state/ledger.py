@@ -23,6 +23,7 @@ from broker.partition.shares import Change, Progress
 from broker.shares.base.settings import ShareSettings
 from broker.shares.state.acknowledgements import EVENTS, Acknowledgement
 from broker.shares.state.attempts import Cause, Lock, LockOutcome, after_loss, after_verdict, new_lock
+from broker.shares.state.failure_tally import FailureTally
 from broker.shares.state.letter_history import LetterHistory
 from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -47,6 +48,7 @@ class Ledger:
         """The ledger has admitted all records below this offset. Those of them that are in no run are finished."""
         self.totals = copy(stored.totals)
         self.history = LetterHistory(stored.history)
+        self.failures = FailureTally()
         self.waiting = stored.runs.copy()
         """These runs are delayed, parked or dying. It is not `JobState.WAITING`: ready runs are in `runs`."""
         self.runs: dict[int, Run] = {}
@@ -240,12 +242,28 @@ class Ledger:
                 for lock in locks[span]:
                     self._unlock(lock, None if is_finished else after_verdict(self.runs[lock.first], lock, answer, settings), wall_ms, reason)
                 del locks[span]
-            if verdict == Verdict.ACCEPT:
+            if verdict == Verdict.ACCEPT and answer.reason:
+                self.totals.failed += stop - first
+                self.failures.add_ended(answer.reason, range(first, stop), wall_ms)
+            elif verdict == Verdict.ACCEPT:
                 self.totals.done += stop - first
             self._counts[EVENTS[verdict]] += stop - first
             self.moves += verdict != Verdict.RELEASE
         if not locks:
             self.locks.pop(member, None)
+
+    def fail_finished(self, offset: int, reason: str, is_kept: bool, wall_ms: int) -> None:
+        """Count the failure of a job that was accepted when it began. If it `is_kept`, it is dying again, and gets a dead letter."""
+        is_active = any(run.first <= offset < run.stop for run in self.runs.values())
+        if offset >= self.end_offset or is_active or self.waiting.find(offset) is not None:
+            return
+        self.totals.done = max(self.totals.done - 1, 0)  # a reset may have cleared it
+        self.totals.failed += 1
+        if is_kept:
+            self.failures.add_attempts(reason, 1, wall_ms)
+            self._place(Run(offset, offset + 1, 1, cause=Cause.REJECTED.value, failure=self._stored_form(reason)))
+        else:
+            self.failures.add_ended(reason, range(offset, offset + 1), wall_ms)
 
     def first_not_held(self, member: str, first: int, stop: int) -> int | None:
         locks = self.locks.get(member, [])
@@ -283,6 +301,8 @@ class Ledger:
         has_failed = deliveries > run.deliveries or bool(reason)
         if has_failed:
             self.totals.failed += run.stop - run.first
+        if reason:
+            self.failures.add_attempts(reason, run.stop - run.first, wall_ms)
         del self.runs[run.first]
         self._place(Run(run.first, run.stop, deliveries, due_ms, cause, ending, self._stored_form(reason) if has_failed else run.failure))
 

@@ -23,7 +23,7 @@ def reason_of(error: BaseException, trace: str = "") -> str:
     return f"{summary}\n{trace}".rstrip()
 
 
-def retry_headers(error: BaseException, failures: int) -> dict[str, bytes]:
+def retry_headers(reason: str, failures: int) -> dict[str, bytes]:
     """Return the headers of a new record that repeats a failed job."""
-    line = reason_of(error).partition("\n")[0][:LINE_LENGTH_MAX]
+    line = reason.partition("\n")[0][:LINE_LENGTH_MAX]
     return {FAILURE_HEADER: line.encode(errors="backslashreplace"), FAILURES_HEADER: b"%d" % failures}

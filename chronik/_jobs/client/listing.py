@@ -13,6 +13,7 @@ from functools import cached_property
 from typing import Any, NamedTuple, get_args
 
 from chronik._jobs.client.attempts import AttemptLimits
+from chronik._jobs.client.failed_tasks import FailedTasks
 from chronik._jobs.client.letters import Letter, LetterList, has_states
 from chronik._jobs.client.paging import Budget, Cursor
 from chronik._jobs.client.plans import ACTS_ON, Plan
@@ -104,7 +105,8 @@ class JobListing:
 
     def summary(self) -> JobSummary:
         """Count the jobs of all states and keys."""
-        unfinished = self._jobs(STATES).counts()
+        job_list = self._jobs(STATES)
+        unfinished = job_list.counts()
         counts: Counter[tuple[State, str]] = Counter({(state.value, exception): jobs for (state, exception), jobs in unfinished.items()})
         letters = self._letters()
         counts.update({("dead", exception): jobs for exception, jobs in letters.counts().items()})
@@ -117,11 +119,17 @@ class JobListing:
         states: dict[State, int | None] = {state: totals[state] for state in STATES}
         if letters.hidden_topics:
             states["dead"] = None
-        ranked = sorted(by_exception.items(), key=lambda item: (-sum(item[1].values()), item[0]))
-        failures = [
-            JobFailure(name, self._example(name, tuple(own)) if rank < EXAMPLES_MAX else name, own) for rank, (name, own) in enumerate(ranked)
-        ]
-        return JobSummary(self._group, self._topics, states, failures, self.hidden)
+        failed = FailedTasks(self._group, job_list.failed())
+        sizes = failed.counts + Counter({name: sum(own.values()) for name, own in by_exception.items()})
+        ranked = sorted(sizes, key=lambda name: (-sizes[name], name))
+        failures = [self._failure(name, by_exception[name], failed, rank < EXAMPLES_MAX) for rank, name in enumerate(ranked)]
+        return JobSummary(self._group, self._topics, states, failures, self.hidden, failed.counts.total(), failed.advice)
+
+    def _failure(self, exception: str, states: dict[State, int], failed: FailedTasks, finds_example: bool) -> JobFailure:
+        last = failed.last.get(exception)
+        if last is not None:
+            return JobFailure(exception, headline_of(last.reason), states, failed.counts[exception], last)
+        return JobFailure(exception, self._example(exception, tuple(states)) if finds_example else exception, states)
 
     def page(self, size: int, start: str = "", budget: Budget | None = None) -> JobRows:
         """Return unfinished jobs, and then dead ones with the newest first.

@@ -86,7 +86,7 @@ class Plan:
 
     def _remarks(self, unchanged: int, running: int, missing: int) -> Iterator[str]:
         if running:
-            yield f"a worker already had {running} of them: a call that has begun is not interrupted, and may still take effect"
+            yield f"a worker already had {running} of them: a call that has begun, or begins within half a second, may still take effect"
         if missing:
             yield f"{counted(missing, 'job')} stayed dead: the record is deleted or has moved, or the group no longer reads its topic"
         if unchanged > 0:

@@ -143,6 +143,14 @@ class JobList:
                 counts.update({(state, exception): count for state, exception, count in answer.counts})
         return counts
 
+    def failed(self) -> dict[TopicPartition, JobAnswer]:
+        """Return each leader's answer about the jobs that have ended with a failure."""
+        answers = {}
+        for tp in self._partitions:
+            with hiding(tp[0], self.hidden_topics, is_named=self._selection.topic is not None):
+                answers[tp] = ask(self._client, self._group, JobQuery(*tp, stop=1, states=frozenset(), failed=True))
+        return answers
+
     def page(self, size: int, start: Place = BEGINNING, budget: Budget | None = None) -> Page:
         """Return up to `size` jobs from `start` on, in the order of their places."""
         budget = budget or Budget()

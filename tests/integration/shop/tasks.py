@@ -10,12 +10,13 @@ import time
 from celery import Celery, shared_task
 from celery.backends.base import DisabledBackend
 from celery.exceptions import Ignore, Reject
-from celery.signals import worker_init
+from celery.signals import task_revoked, worker_init
 from kombu import Queue
 from kombu.common import Broadcast
 
 import chronik.celery  # noqa: F401
 from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.client.sharing.holdings import Holdings, Job
 
 SETTINGS = "SHOP_SETTINGS"
 JOURNAL = "SHOP_JOURNAL"
@@ -127,6 +128,68 @@ def unstored(self, name):
     note("start", name, self)
     if self.request.delivery_info["redelivered"]:
         raise Ignore
+
+
+def fail_unless_mended(task, name, how):
+    """A file `mended` stands for the next deployment."""
+    note("start", name, task)
+    if os.path.exists("mended"):
+        note("end", name, task)
+        return name
+    if how == "limit":
+        time.sleep(600)
+    if how == "kill":
+        os.kill(os.getpid(), signal.SIGKILL)
+    if how.startswith("order"):
+        raise Reject(how)
+    raise {"key": KeyError("email"), "expected": PermissionError(), "retried": TimeoutError("no reply"), "ignore": Ignore()}[how]
+
+
+FAILING = {"bind": True, "throws": (PermissionError,), "autoretry_for": [TimeoutError], "max_retries": 1, "default_retry_delay": 0}
+
+
+@shared_task(name="bad.late", acks_late=True, **FAILING)
+def bad_late(self, name, how):
+    return fail_unless_mended(self, name, how)
+
+
+@shared_task(name="bad.early", **FAILING)
+def bad_early(self, name, how):
+    return fail_unless_mended(self, name, how)
+
+
+@shared_task(name="wait_and_fail", bind=True)
+def wait_and_fail(self, name, until):
+    note("start", name, self)
+    while not os.path.exists(until):
+        time.sleep(0.05)
+    raise KeyError("email")
+
+
+def note_id(event, task_id):
+    with open(os.environ[JOURNAL], "a") as journal:
+        journal.write(json.dumps({"event": event, "name": task_id, "at": time.time()}) + "\n")
+
+
+@worker_init.connect
+def note_losses(**_):
+    """The worker notes each job that it has lost or given back."""
+    lose = Holdings.lose
+    give_back = Job.give_back
+
+    def give_back_and_note(job, *arguments):
+        give_back(job, *arguments)
+        note_id("lost", (job.record.key or b"").decode())
+
+    def lose_and_note(holdings, job, *arguments):
+        was_taken = lose(holdings, job, *arguments)
+        note_id("lost", (job.record.key or b"").decode())
+        return was_taken
+
+    if JOURNAL in os.environ:
+        Holdings.lose = lose_and_note
+        Job.give_back = give_back_and_note
+        task_revoked.connect(lambda request, **_: note_id("revoked", request.id), weak=False)
 
 
 @worker_init.connect

@@ -9,9 +9,12 @@ from collections import Counter
 from contextlib import suppress
 from itertools import count
 
+from chronik._jobs.client.listing import JobListing
+from chronik._jobs.client.unfinished import Selection
 from chronik._packages import CHECKOUT
 from tests.conditions import WAIT_S
 from tests.integration.shop import tasks
+from tests.topics.support import client_of
 
 PATIENCE_S = WAIT_S
 _names = count()
@@ -97,6 +100,19 @@ class Shop:
     def dead_letters(self):
         """The first argument of each."""
         return [json.loads(record.value)[0][0] for record in self.kafka.records(f"dlq.{self.group}")]
+
+    def summary(self):
+        with client_of(self.kafka) as client:
+            return JobListing(client, self.group, Selection()).summary()
+
+    def jobs(self):
+        """The state of each unfinished or dead task, by its id."""
+        with client_of(self.kafka) as client:
+            return {row.record.key.decode(): row.facts.state for row in JobListing(client, self.group, Selection()).page(10_000).rows}
+
+    def act(self, action, task_id=None, exception=None):
+        with client_of(self.kafka) as client:
+            return JobListing(client, self.group, Selection(key=task_id and task_id.encode(), exception=exception)).plan(action).apply(client)
 
     def wait_until_done(self):
         self.wait(lambda: self.kafka.lag(self.group) == 0)

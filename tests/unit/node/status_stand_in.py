@@ -141,6 +141,8 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
     cleaning = SimpleNamespace(topics={"orders": Compacted(3, 1, 800, 1.5, 6_000)})
     queue = SimpleNamespace(group="mail", partition=SimpleNamespace(topic="jobs"), jobs=lambda: JobCounts(delayed=3))
+    queue.ledger = SimpleNamespace(failures=SimpleNamespace(attempts=lambda _: {"KeyError in shop.pay": 4}))
+    context = SimpleNamespace(counts=Counter(), wall_time_ms=int)
     parts = {
         "mirrors": SimpleNamespace(running={}),
         "restores": SimpleNamespace(standings={}),
@@ -149,7 +151,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
         "scrubbing": scrubbing,
         "copying": copying,
         "consumer_lag": watch,
-        "shares": SimpleNamespace(sessions=(), context=SimpleNamespace(counts=Counter()), table=SimpleNamespace(queues=lambda: [queue])),
+        "shares": SimpleNamespace(sessions=(), context=context, table=SimpleNamespace(queues=lambda: [queue])),
     }
     parts["shares"].holds = SimpleNamespace(held={"jobs": Held("jobs", 700, 600, ["open letters"])})
     idle = SimpleNamespace(leading=list)

@@ -7,6 +7,7 @@ Any thread may call the methods.
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
@@ -42,6 +43,7 @@ class ShareConsumer:
     ) -> None:
         self.errors = Backoff(ERROR_GAP_S)
         """It tries again after these."""
+        self.member = member or str(uuid4())
         self._on_jobs = on_jobs
         self._holdings = Holdings()
         self._lock = native("RLock")()
@@ -52,9 +54,8 @@ class ShareConsumer:
         self._running.acquire()
 
         def make_pump(shared: Shared) -> SharePump:
-            name = member or str(uuid4())
             return SharePump(
-                shared, group, name, prepare, self._holdings, self._lock, self._registration, on_jobs, self._notice_sent, log, self.errors
+                shared, group, self.member, prepare, self._holdings, self._lock, self._registration, on_jobs, self._notice_sent, log, self.errors
             )
 
         self._registration = Registration(make_pump, self._notice_end)
@@ -88,6 +89,15 @@ class ShareConsumer:
         """
         with self._lock:
             self._holdings.suspects_all_interrupted = True
+
+    def report_losses(self) -> None:
+        """Keep the lost jobs for `take_lost`, and call `on_jobs` for them."""
+        self._holdings.lost = deque()
+
+    def take_lost(self) -> Job | None:
+        """Return an unsettled job that the member no longer holds. The owner may never have taken it."""
+        lost = self._holdings.lost
+        return lost.popleft() if lost else None
 
     def is_suspect(self, job: Job) -> bool:
         """Whether it may have crashed its process, and must not run beside another such job."""
@@ -150,6 +160,12 @@ class ShareConsumer:
         if is_news:
             self._registration.set()
         self._maybe_offer()
+
+    def fail(self, job: Job, reason: str) -> None:
+        """Report that a job has ended with a failure, before or after it is accepted. Call it once. Brokers before 0.7.0 ignore it."""
+        with self._lock:
+            self._holdings.fail(job, shortened(reason), monotonic())
+        self._registration.set()
 
     def close(self) -> None:
         """Deliver the verdicts, give back all other jobs, and leave the group."""

@@ -58,6 +58,13 @@ class Job:
     repeats_attempt: bool = False
     """The leader has counted a crash that another job may have caused. This delivery has the number of that one, and its failure counts no more."""
 
+    is_late: bool = False
+    """It stands for a job that was accepted when it began, and reports its failure."""
+    is_lost: bool = False
+    """The member no longer holds it, so it must not begin."""
+    is_cancelled: bool = False
+    """It is lost because an operator has cancelled it, so no other member gets it."""
+
     @property
     def needs_begin(self) -> bool:
         """Whether the leader must hear of the call before it begins, so that a crash counts."""
@@ -82,6 +89,8 @@ class Holdings:
         self.calls = CallRules()
         self.suspect_delivery = SUSPECT_DELIVERY
         self.suspects_all_interrupted = False
+        self.lost: deque[Job] | None = None
+        """Unless it is None, the owner takes from it the unsettled jobs that are lost."""
         self.topics: frozenset[str] = frozenset()
         self.due_at: dict[TopicIdPartition, float] = {}
         self._due: dict[TopicIdPartition, dict[Job, None]] = {}
@@ -146,6 +155,17 @@ class Holdings:
         job.verdict = verdict
         self._send(job, at_s)
         return not was_due or (self.is_half_empty and not was_half_empty)
+
+    def fail(self, job: Job, reason: str, now_s: float) -> None:
+        """Let the job's ACCEPT report a failure. If that is given already, a late one follows it, or takes its place."""
+        if job.verdict.keeps_lock:
+            job.reason = reason
+        elif job.verdict == Verdict.ACCEPT:
+            key = job.source, job.record.offset
+            self.forget(job)
+            late = Job(job.source, job.record, job.delivery, now_s, Verdict.ACCEPT, reason=reason, is_late=True)
+            self._locked.setdefault(key, late)
+            self._send(late, max(now_s, self._gathers_until_s))
 
     @property
     def taken_count(self) -> int:
@@ -263,16 +283,20 @@ class Holdings:
             job.is_doubtful = True
             self._send(job, now_s)
 
-    def lose(self, job: Job) -> bool:
+    def lose(self, job: Job, is_cancelled: bool = False) -> bool:
         """The member no longer holds it. Returns whether that is news, and the owner has had the job."""
         if not self._holds(job):
             return False
         self.forget(job)
+        job.is_cancelled = is_cancelled
+        job.is_lost = True
+        if self.lost is not None and job.verdict.keeps_lock:
+            self.lost.append(job)
         for waiting in (self._fresh, self._suspects):
             if job in waiting:
                 waiting.remove(job)
                 return False
-        return job.verdict != Verdict.RELEASE and not job.is_repeated
+        return job.verdict != Verdict.RELEASE and not job.is_repeated and not job.is_late
 
     def lose_all(self, source: TopicIdPartition) -> None:
         for job in [one for one in self._locked.values() if one.source == source]:

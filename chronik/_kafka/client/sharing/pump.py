@@ -19,7 +19,7 @@ from chronik._kafka.client.sharing.loop import Registration, Shared
 from chronik._kafka.client.sharing.membership import Prepare, ShareMembership
 from chronik._kafka.client.sharing.session import Acknowledgement, Outcome, ShareSession
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.sharing import RECLAIM_MS, Verdict
+from chronik._kafka.sharing import CANCELLED, RECLAIM_MS, Verdict
 
 RENEW_S = RECLAIM_MS / 4000
 """Locks are renewed far more often than they expire: a renewal also finds out that the leader has changed, in time to reclaim them."""
@@ -304,9 +304,12 @@ class SharePump:
             with self._lock:
                 self._holdings.doubt(jobs, now_s)
         elif is_gone:
+            is_cancelled = error.message == CANCELLED
             with self._lock:
-                may_run_twice = self._holdings.lose(jobs[0])
-            if may_run_twice:
+                was_taken = self._holdings.lose(jobs[0], is_cancelled)
+            if self._holdings.lost:
+                self._on_jobs()
+            if was_taken and not is_cancelled:
                 self._log.warning("A lock was lost. Unless the job was cancelled, another worker may get it: %s", error)
         else:
             if error.code == ErrorCode.INVALID_REQUEST:

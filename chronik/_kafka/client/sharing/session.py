@@ -202,12 +202,13 @@ def _batches(kind: type[Any], acks: Collection[Acknowledgement]) -> list[Any]:
     """Consecutive offsets with the same verdict and note share a batch."""
     batches: list[Any] = []
     previous = None
-    for offset, content in sorted((job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed)) for job, verdict in acks):
-        continues = content == previous and batches[-1].last_offset + 1 == offset
+    notes = ((job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed), job.is_late) for job, verdict in acks)
+    for offset, content, is_late in sorted(notes):
+        continues = content == previous and batches[-1].last_offset + 1 == offset and not is_late and not batches[-1].is_late
         if continues:
             batches[-1].last_offset = offset
         else:
             verdict, reason, delay_ms, is_postponed = previous = content
-            note = {"reason": reason, "delay_ms": delay_ms, "is_postponed": is_postponed}
+            note = {"reason": reason, "delay_ms": delay_ms, "is_postponed": is_postponed, "is_late": is_late}
             batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict.value], **note))
     return batches

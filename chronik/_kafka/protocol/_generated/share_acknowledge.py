@@ -27,7 +27,7 @@ _S_qqB = Struct(">qqB")
 
 
 class AcknowledgementBatch(Structure):
-    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed")
+    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late")
 
     first_offset: int
     last_offset: int
@@ -35,6 +35,7 @@ class AcknowledgementBatch(Structure):
     reason: str
     delay_ms: int
     is_postponed: bool
+    is_late: bool
 
     def __init__(
         self,
@@ -45,6 +46,7 @@ class AcknowledgementBatch(Structure):
         reason: str = '',
         delay_ms: int = -1,
         is_postponed: bool = False,
+        is_late: bool = False,
     ) -> None:
         self.first_offset = first_offset
         self.last_offset = last_offset
@@ -52,6 +54,7 @@ class AcknowledgementBatch(Structure):
         self.reason = reason
         self.delay_ms = delay_ms
         self.is_postponed = is_postponed
+        self.is_late = is_late
 
 
 class AcknowledgePartition(Structure):
@@ -246,6 +249,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         reason = ''
         delay_ms = -1
         is_postponed = False
+        is_late = False
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -282,6 +286,11 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
                     position += 1
                     if position != _tag_end:
                         raise bad_tag("AcknowledgementBatch.is_postponed", position, _tag_end)
+                elif _tag == 10003:
+                    is_late = _S_t.unpack_from(buffer, position)[0]
+                    position += 1
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.is_late", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(AcknowledgementBatch)
@@ -291,6 +300,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         item.reason = reason
         item.delay_ms = delay_ms
         item.is_postponed = is_postponed
+        item.is_late = is_late
         append(item)
     return items, position
 
@@ -407,7 +417,7 @@ def _encode_acknowledgement_batch_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             out += pack_numbers(_items, "b")
-        if item.reason != '' or item.delay_ms != -1 or item.is_postponed:
+        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late:
             _count = 0
             _section = bytearray()
             if item.reason != '':
@@ -431,6 +441,11 @@ def _encode_acknowledgement_batch_list_v1(out, items):
                 _body = bytearray()
                 _body += _S_t.pack(item.is_postponed)
                 write_tag(_section, 10002, _body)
+            if item.is_late:
+                _count += 1
+                _body = bytearray()
+                _body += _S_t.pack(item.is_late)
+                write_tag(_section, 10003, _body)
             write_uvarint(out, _count)
             out += _section
         else:
