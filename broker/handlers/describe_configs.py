@@ -6,7 +6,7 @@ returned; unknown keys are left out. With our own field `include_held`, a topic 
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Mapping
 
 from broker.metadata.operations.named_configs import NAMED_RESOURCES
 from broker.metadata.topic_names import check_topic_name
@@ -17,6 +17,7 @@ from broker.serving.permissions import on_settings
 from broker.serving.routes import returning
 from broker.serving.services import Services
 from broker.serving.topic_settings import ConfigSource, DescribedSetting
+from broker.settings import TOPIC_SETTINGS, SettingDefinition
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.describe_configs import (
     DescribeConfigsRequest,
@@ -32,14 +33,11 @@ from chronik._kafka.security.acls import Operation
 def handle(services: Services, request: Request, body: DescribeConfigsRequest) -> DescribeConfigsResponse:
     results = []
     held = services.broker.administration.held() if body.include_held else {}
-    known: dict[Hashable, list[DescribeConfigsResourceResult]] = {}  # most topics have the same settings, and describing one takes half a millisecond
+    describer = _Describer(services, body)
     for resource in body.resources:
         result = DescribeConfigsResult(error_message=None, resource_type=resource.resource_type, resource_name=resource.resource_name)
         try:
-            key = _identity(services, resource)
-            if key not in known:
-                known[key] = [_encode(setting, body) for setting in _describe(services, resource)]
-            result.configs = known[key]
+            result.configs = describer.describe(resource)
             if resource.resource_type == TOPIC and resource.resource_name in held:
                 result.held_bytes = held[resource.resource_name].size_bytes
                 result.held_for = held[resource.resource_name].holders
@@ -61,39 +59,54 @@ def on_error(body: DescribeConfigsRequest, code: int, message: str) -> DescribeC
     )
 
 
-def _identity(services: Services, resource: DescribeConfigsResource) -> Hashable:
-    """Resources with the same identity have the same description."""
-    keys = tuple(resource.configuration_keys or ())
-    topic = services.topic(resource.resource_name) if resource.resource_type == TOPIC else None
-    return (resource.resource_type, resource.resource_name if topic is None else frozenset(topic.configs.items()), keys)
+class _Describer:
+    """Describes the resources of one request. Topics and groups have most values in common, so it describes each value of a setting only once."""
 
+    def __init__(self, services: Services, body: DescribeConfigsRequest) -> None:
+        self._services = services
+        self._body = body
+        self._view = services.settings()
+        self._known: dict[tuple[ConfigSource, str, str | None], list[DescribeConfigsResourceResult]] = {}
 
-def _describe(services: Services, resource: DescribeConfigsResource) -> list[DescribedSetting]:
-    broker = services.broker
-    view = services.settings()
-    name = resource.resource_name
-    keys = resource.configuration_keys or None
-    if resource.resource_type == TOPIC:
-        check_topic_name(name)
-        topic = services.topic(name)
-        if topic is None:
-            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic {name!r}.")
-        return view.topic(topic.configs, keys)
-    if resource.resource_type == BROKER:
+    def describe(self, resource: DescribeConfigsResource) -> list[DescribeConfigsResourceResult]:
+        name = resource.resource_name
+        keys = resource.configuration_keys or None
+        if resource.resource_type == TOPIC:
+            check_topic_name(name)
+            topic = self._services.topic(name)
+            if topic is None:
+                raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no topic {name!r}.")
+            return self._with_overrides(TOPIC_SETTINGS, ConfigSource.TOPIC, topic.configs, keys)
+        if resource.resource_type in NAMED_RESOURCES:
+            resources = NAMED_RESOURCES[resource.resource_type]
+            resources.check_name(name)
+            source = ConfigSource.GROUP if resource.resource_type == GROUP else ConfigSource.CLIENT_METRICS
+            return self._with_overrides(resources.definitions, source, resources.stored(self._services.broker.image).get(name, {}), keys)
+        return [_encode(setting, self._body) for setting in self._of_broker(resource.resource_type, name, keys)]
+
+    def _with_overrides(
+        self, definitions: Mapping[str, SettingDefinition], source: ConfigSource, overrides: Mapping[str, str], keys: list[str] | None
+    ) -> list[DescribeConfigsResourceResult]:
+        results = []
+        for name in definitions if keys is None else dict.fromkeys(keys):
+            key = source, name, overrides.get(name)
+            if key not in self._known:
+                self._known[key] = [_encode(setting, self._body) for setting in self._view.resource(definitions, source, overrides, [name])]
+            results += self._known[key]
+        return results
+
+    def _of_broker(self, resource_type: int, name: str, keys: list[str] | None) -> list[DescribedSetting]:
+        node_id = self._services.broker.node_id
+        if resource_type == BROKER_LOGGER:
+            return self._services.loggers.describe(name, keys)
+        if resource_type != BROKER:
+            raise unsupported_resource(resource_type)
         if not name:
-            return view.cluster_default(keys)
-        if name != str(broker.node_id):
-            text = f"Unexpected broker id, expected {broker.node_id} or an empty name, but received {name!r}: ask that broker itself."
+            return self._view.cluster_default(keys)
+        if name != str(node_id):
+            text = f"Unexpected broker id, expected {node_id} or an empty name, but received {name!r}: ask that broker itself."
             raise KafkaError(ErrorCode.INVALID_REQUEST, text)
-        return view.broker(keys)
-    if resource.resource_type in NAMED_RESOURCES:
-        resources = NAMED_RESOURCES[resource.resource_type]
-        resources.check_name(name)
-        source = ConfigSource.GROUP if resource.resource_type == GROUP else ConfigSource.CLIENT_METRICS
-        return view.resource(resources.definitions, source, resources.stored(broker.image).get(name, {}), keys)
-    if resource.resource_type == BROKER_LOGGER:
-        return services.loggers.describe(name, keys)
-    raise unsupported_resource(resource.resource_type)
+        return self._view.broker(keys)
 
 
 def _encode(setting: DescribedSetting, body: DescribeConfigsRequest) -> DescribeConfigsResourceResult:

@@ -100,14 +100,12 @@ async def test_settings_of_many_topics_are_collected_once(world: World, monkeypa
     for number in range(9):
         world.broker.add_topic(f"t{number}", 1)
     calls: list[str] = []
-    describe = describe_configs._describe
-    monkeypatch.setattr(
-        describe_configs, "_describe", lambda services, resource: calls.append(resource.resource_name) or describe(services, resource)
-    )
+    encode = describe_configs._encode
+    monkeypatch.setattr(describe_configs, "_encode", lambda setting, body: calls.append(setting.definition.name) or encode(setting, body))
     resources = [
         DescribeConfigsResource(resource_type=2, resource_name=name, configuration_keys=None) for name in ("events", *(f"t{n}" for n in range(9)))
     ]
     results = (await world.client().acall(DescribeConfigsRequest(resources=resources), DescribeConfigsResponse, 4)).results
-    assert calls == ["events", "t0"]
+    assert sorted(calls) == sorted(["cleanup.policy", *(one.name for one in results[0].configs)])
     policies = [{one.name: one.value for one in result.configs}["cleanup.policy"] for result in results]
     assert policies == ["compact", *["delete"] * 9]
