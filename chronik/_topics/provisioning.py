@@ -3,17 +3,31 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
-from chronik._jobs.client.group_setup import COPIES_RECORD, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
-from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, UNREAD, request_topic
+from chronik._jobs.client.group_setup import (
+    COPIES_RECORD,
+    DELIVERY_LIMIT,
+    KEEPS_JOBS,
+    REDELIVERY_BACKOFF,
+    GroupSetup,
+    create_dead_letters,
+    expiry_key,
+)
+from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, UNREAD, request_topics
 from chronik._jobs.settings import KEY_ORDER
+from chronik._kafka.client.administration.prefetching import prefetch, prefetch_coordinators
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError
+from chronik._kafka.client.connection.setup_cache import METADATA, Key
+from chronik._kafka.client.errors import DENIED, ClientError, RefusedError, UnsupportedApiError
 from chronik._topics.limits import Limits, declare_limits
 
 log = logging.getLogger("chronik")
 
+TOPICS_IN_CREATION = 25
+"""One request creates so many."""
 _DELIVERIES_ALLOWED = 10
 """Brokers accept this limit by default. It binds handlers only until the upgrade to 0.6.0 is finalized."""
 _DEFAULTS = {
@@ -34,8 +48,51 @@ class GroupPlan(NamedTuple):
     limits: Limits = Limits()
 
 
-def create_topic(client: Client, name: str) -> None:
-    request_topic(client, name, -1, UNREAD)
+class Needs(NamedTuple):
+    """The set-up of one worker needs these."""
+
+    topic: str
+    group: str
+    create: Callable[..., None]
+    """It takes a client, and the names of any number of such topics."""
+    keys: Sequence[Key]
+    """It reads these settings of its topic."""
+
+
+def create_topic(client: Client, *names: str) -> None:
+    request_topics(client, -1, dict.fromkeys(names, UNREAD))
+
+
+def prepare_together(client: Client, needs: Sequence[Needs]) -> None:
+    """Create the missing topics of many workers, and read all that their set-up reads into the cache. Raises ClientError.
+
+    It only saves requests. Each worker still checks its own topic and group afterwards, and gets its own errors.
+    """
+    cache = client.cache.setup
+    groups = {one.group for one in needs}
+    cache.want(Key("group", group) for group in groups)
+    cache.want(key for one in needs for key in (Key(METADATA, one.topic), *one.keys))
+    if prefetch(client) is None:
+        return
+    readable = [GroupSetup(client, group) for group in groups if client.cached(Key("group", group))]
+    dead_letters = [group.dead_letters for group in readable if group.has_default_dead_letters]
+    cache.want(key for name in dead_letters for key in (Key(METADATA, name), expiry_key(name)))
+    prefetch(client)
+    creators = dict.fromkeys(dead_letters, create_dead_letters) | {one.topic: one.create for one in needs}
+    missing = {name: create for name, create in creators.items() if client.cached(Key(METADATA, name)) is None}
+    if missing:
+        _create_all(client, missing)
+        prefetch(client)
+    prefetch_coordinators(client, groups)
+
+
+def _create_all(client: Client, creators: Mapping[str, Callable[..., None]]) -> None:
+    """It gives up at the first failure, and leaves the rest to the workers."""
+    with suppress(ClientError):
+        for create in set(creators.values()):
+            names = [name for name, own in creators.items() if own is create]
+            for first in range(0, len(names), TOPICS_IN_CREATION):
+                create(client, *names[first : first + TOPICS_IN_CREATION])
 
 
 def ensure_group(plan: GroupPlan, topic: str, client: Client) -> int:

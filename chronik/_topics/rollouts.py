@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from zlib import crc32
 
-from chronik._kafka.client.administration.group_members import describe_members
+from chronik._kafka.client.administration.group_members import describe_share_members
 from chronik._kafka.client.connection.client import Client
 
 _LIMITS_SIGN = "~"
@@ -33,7 +33,7 @@ def members_of(client: Client, group: str, topic: str | None = None) -> list[str
 
     A process that is not among them must store nothing: the others would take its declaration for that of a process that has ended.
     """
-    members = (describe_members(client, group) or {}).get("members", ())
+    members = (describe_share_members(client, group) or {}).get("members", ())
     return [one["member"] for one in members if topic is None or any(place["topic"] == topic for place in one["assignment"])]
 
 

@@ -1,7 +1,9 @@
 """Handlers that wait cause hardly any request of their own, and miss nothing. The tests count requests, never time."""
 
+import asyncio
 import threading
 from collections import Counter
+from contextlib import closing
 
 import pytest
 
@@ -9,7 +11,10 @@ import chronik
 from chronik._kafka.client.administration.topics import add_partitions
 from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.sharing import membership, pump, session
-from chronik._topics.setup_clients import THREADS
+from chronik._topics.handlers import handlers_of
+from chronik._topics.running import working
+from chronik._topics.schedules.workers import worker_for
+from chronik._topics.setup_clients import THREADS, SetupClients
 from chronik._topics.worker import Worker
 from tests.integration.commands import ctl
 from tests.topics.support import PATIENCE_S, client_of, settings
@@ -17,6 +22,7 @@ from tests.topics.support import PATIENCE_S, client_of, settings
 HANDLERS = 12
 ROUNDS = 5
 HOUR_S = 3600
+SURVEYS = {"MetadataRequest", "ListOffsetsRequest", "FindCoordinatorRequest", "DescribeShareGroupOffsetsRequest"}
 
 
 @pytest.fixture
@@ -34,7 +40,7 @@ def handlers(seen, count=HANDLERS):
     return [chronik.Topic(f"t{number}", str).handler(group=f"g{number}")(lambda value: seen.append(value)) for number in range(count)]
 
 
-async def come_to_rest(kafka, requests, count=HANDLERS):
+async def come_to_rest(kafka, requests, count=HANDLERS, besides=(), clear=True):
     """Wait for `ROUNDS` refreshes in a row that each serve all handlers, with nothing but probes and a heartbeat of each between them."""
 
     def is_at_rest():
@@ -44,11 +50,12 @@ async def come_to_rest(kafka, requests, count=HANDLERS):
             is_refresh = kind == "MetadataRequest" and len(request.topics or ()) == count
             kinds["refresh" if is_refresh else kind] += 1
             if kinds["refresh"] == ROUNDS:
-                others = kinds.keys() - {"refresh", "ApiVersionsRequest", "ShareGroupHeartbeatRequest"}
+                others = kinds.keys() - {"refresh", "ApiVersionsRequest", "ShareGroupHeartbeatRequest", *besides}
                 return not others and kinds["ShareGroupHeartbeatRequest"] <= count
         return False
 
-    requests.clear()
+    if clear:
+        requests.clear()
     await kafka.async_wait_for(is_at_rest, PATIENCE_S)
 
 
@@ -123,3 +130,74 @@ async def test_a_start_prepares_all_handlers_on_a_few_threads_and_clients(kafka,
     async with chronik.running(*handlers([])):
         assert len(used) == HANDLERS
         assert len(set(used)) <= THREADS
+
+
+def declare_all(count):
+    schedules = [chronik.every("0 3 29 2 *", name=f"s{number}")(lambda due: None) for number in range(count)]
+    return [*handlers([], count), *schedules]
+
+
+def kinds_of(requests):
+    return Counter(type(request).__name__.removesuffix("Request") for request in requests[:])
+
+
+@pytest.mark.slow
+async def test_a_second_start_writes_nothing_and_reads_for_all_at_once(kafka, requests, monkeypatch):
+    count = 2 * HANDLERS
+    functions = declare_all(count)
+    async with chronik.running(*functions):
+        await come_to_rest(kafka, requests, 2 * count, besides=SURVEYS)
+    monkeypatch.setattr(membership, "REFRESH_S", HOUR_S)
+    requests.clear()
+    workers = list(map(worker_for, handlers_of(functions)))
+    async with working(workers):
+        assert all(worker.is_working for worker in workers)
+        await kafka.async_wait_for(lambda: len({one.group_id for one in requests[:] if getattr(one, "max_records", 0)}) == 2 * count, PATIENCE_S)
+        kinds = kinds_of(requests)
+    assert not kinds.keys() & {"CreateTopics", "IncrementalAlterConfigs", "Produce", "AlterShareGroupOffsets"}
+    assert kinds["DescribeConfigs"] < count
+    assert kinds["Metadata"] < count
+    assert kinds["ListOffsets"] + kinds["Fetch"] + kinds["DescribeShareGroupOffsets"] < count
+
+
+async def test_a_first_start_creates_the_topics_together(kafka, requests):
+    async with chronik.running(*handlers([])):
+        assert kinds_of(requests)["CreateTopics"] == 2
+
+
+@pytest.mark.slow
+async def test_a_change_of_the_metadata_is_read_once_for_all_handlers(kafka, requests):
+    async with chronik.running(*handlers([])):
+        await come_to_rest(kafka, requests)
+        requests.clear()
+        kafka.create_topic("other")
+        await kafka.async_wait_for(lambda: kinds_of(requests)["DescribeConfigs"], PATIENCE_S)
+        await come_to_rest(kafka, requests, clear=False)
+        read = Counter(one.resource_name for request in requests[:] for one in getattr(request, "resources", ()))
+        assert max(read.values()) == 1
+        assert kinds_of(requests)["DescribeConfigs"] < HANDLERS
+
+
+@pytest.mark.slow
+@pytest.mark.chronik(users={"shop": "secret"}, acls=True)
+async def test_a_missing_right_is_reported_for_its_own_handler(kafka):
+    kafka.allow("shop", "all", topic="*")
+    for group in ("g0", "g2"):
+        kafka.allow("shop", "all", group=group)
+    workers = list(map(worker_for, handlers_of(handlers([], 3))))
+    with closing(SetupClients(PATIENCE_S)) as clients:
+        results = await asyncio.gather(*(worker.prepare(clients) for worker in workers), return_exceptions=True)
+    assert [worker.is_working for worker in workers] == [True, False, True]
+    assert "group g1" in str(results[1])
+
+
+async def test_a_choice_of_an_operator_after_the_common_read_is_kept(kafka, monkeypatch):
+    prepare = Worker._prepare
+
+    def prepare_late(self, client):
+        ctl(kafka, "config set group g0 share.auto.offset.reset=latest")
+        prepare(self, client)
+
+    monkeypatch.setattr(Worker, "_prepare", prepare_late)
+    async with chronik.running(*handlers([], 1)):
+        assert settings(kafka, "group", "g0")["share.auto.offset.reset"] == "latest"

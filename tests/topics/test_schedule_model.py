@@ -97,7 +97,7 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
     dues = []
     report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
     processes = [Process(5, number) for number in range(3)]
-    monkeypatch.setattr(rollouts, "describe_members", lambda *_: {"members": [{"member": one.member} for one in processes]})
+    monkeypatch.setattr(rollouts, "describe_share_members", lambda *_: {"members": [{"member": one.member} for one in processes]})
     writes = []
     records = 0
     stale = 0
@@ -144,7 +144,7 @@ def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(
     dues = []
     report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
     process = Process(100, 0)
-    monkeypatch.setattr(rollouts, "describe_members", lambda *_: {"members": [{"member": process.member}]})
+    monkeypatch.setattr(rollouts, "describe_share_members", lambda *_: {"members": [{"member": process.member}]})
     model = Model(1_700_000_000)
     with client_of(kafka) as client:
         store = SlowStore(client, model)
@@ -165,7 +165,7 @@ def test_a_tick_out_of_reach_is_reported_and_mended_unless_the_leaders_clock_is_
     report = chronik.every(timedelta(seconds=1), name="report")(lambda due: dues.append(int(due.timestamp())))
     process = Process(100, 0)
     true_s = 1_700_000_000
-    monkeypatch.setattr(rollouts, "describe_members", lambda *_: {"members": [{"member": process.member}]})
+    monkeypatch.setattr(rollouts, "describe_share_members", lambda *_: {"members": [{"member": process.member}]})
     monkeypatch.setattr(schedule, "wall_time", lambda: true_s)
     first_s = true_s + max(error_s, 0)
     model = Model(first_s)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.setup_cache import METADATA, Key
 from chronik._kafka.client.errors import DENIED, RefusedError, check, ignoring
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreatableTopicConfig
@@ -28,9 +29,13 @@ Revisit = Callable[[Client, Mapping[str, str]], bool]
 """Gets the settings that a group has of its own, every few seconds. It returns True if it has nothing to do until they change."""
 
 
+def retention_key(topic: str) -> Key:
+    return Key("topic", topic, ("retention.ms",))
+
+
 def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
     """Return None if it does not exist. Raises RefusedError if the user may not know."""
-    found = client.metadata([name]).topics[0]
+    found: MetadataResponseTopic = client.cached(Key(METADATA, name)) or client.metadata([name]).topics[0]
     if found.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
         return None
     check(found.error_code, f"topic {name}")
@@ -39,10 +44,16 @@ def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
 
 def request_topic(client: Client, name: str, partitions: int, config: Mapping[str, str]) -> None:
     """Create a topic unless it exists. Does not wait for its leaders. `partitions`: -1 for the brokers' default."""
-    configs = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
-    topic = CreatableTopic(name=name, num_partitions=partitions, replication_factor=-1, assignments=[], configs=configs)
-    with ignoring(ErrorCode.TOPIC_ALREADY_EXISTS):
-        topics.request_creation(client, topic, wants_safe_replicas=True)
+    request_topics(client, partitions, {name: config})
+
+
+def request_topics(client: Client, partitions: int, configs: Mapping[str, Mapping[str, str]]) -> None:
+    """Do the same for several, with one request. `configs` has the settings of each by its name."""
+    wanted = []
+    for name, config in configs.items():
+        entries = [CreatableTopicConfig(name=key, value=value) for key, value in config.items()]
+        wanted.append(CreatableTopic(name=name, num_partitions=partitions, replication_factor=-1, assignments=[], configs=entries))
+    topics.request_missing(client, wanted)
 
 
 def ensure_topic(client: Client, name: str, create: Create) -> MetadataResponseTopic:
@@ -59,6 +70,12 @@ def ensure_topic(client: Client, name: str, create: Create) -> MetadataResponseT
         return created
 
     return client.retry(known)
+
+
+def _may_have_mark(client: Client, topic: str) -> bool:
+    """Whether the topic may still have the retention of a new one. It sends no request."""
+    cached = client.cached(retention_key(topic))
+    return cached is None or any(one.value == UNREAD_RETENTION_MS for one in cached)
 
 
 class _GroupWatch:
@@ -90,11 +107,12 @@ class _GroupWatch:
             self._repair_dead_letters(client, self.settings[DEAD_LETTER_TOPIC])
 
     def _read(self, client: Client) -> dict[str, str]:
-        return {row["name"]: row["value"] for row in topics.settings(client, "group", self._group) if row["changed"]}
+        return {row["name"]: row["value"] for row in topics.cached_settings(client, Key("group", self._group)) if row["changed"]}
 
     def _repair_dead_letters(self, client: Client, name: str) -> None:
         """Without their topic they only wait, so the consumer goes on in any case."""
-        if client.metadata([name]).topics[0].error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+        found = client.cached(Key(METADATA, name)) or client.metadata([name], at_controller=True).topics[0]
+        if found.error_code != ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
             self._missing = None
             return
         if name == self._missing:
@@ -162,8 +180,10 @@ class Provisioner:
     def _bound_retention(self, client: Client, ids: Mapping[str, bytes]) -> None:
         """Finished records may be deleted once the group holds the others."""
         try:
-            begun = share_groups.positions(client, self._group)
-            for name, topic_id in ids.items():
+            marked = {name: topic_id for name, topic_id in ids.items() if _may_have_mark(client, name)}
+            self._bounded.update(topic_id for name, topic_id in ids.items() if name not in marked)
+            begun = share_groups.positions(client, self._group) if marked else {}
+            for name, topic_id in marked.items():
                 if all((name, one.partition_index) in begun for one in client.topic(name).partitions):
                     self._replace_mark(client, name)
                     self._bounded.add(topic_id)

@@ -89,6 +89,8 @@ def _check_function(function: Function, queue: str, url: str | None) -> None:
     except TypeError as error:
         raise TypeError(f"{error}. The value of a schedule is the time of its tick, as in `def report(due: datetime)`") from None
     for other in handlers.declared:
+        if other.topic != queue:
+            continue
         is_reloaded = other.function is not function and other.name == name_of(function)
         if other.queue == (url, queue, queue) and not is_reloaded:
             raise ValueError(f"{other.name} has the schedule {queue.removeprefix(PREFIX)} already; give this one another name=")

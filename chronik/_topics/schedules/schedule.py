@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from datetime import datetime
+from math import inf
 from random import SystemRandom
 
 from chronik._clock import monotonic, wall_time
@@ -30,6 +31,8 @@ STANDBY_S = (0.1, 0.5)
 """All but the writer of the last tick look so much later. Otherwise each process would write a record for each tick."""
 MEMBERS_S = 60.0
 """A turn looks for other services among the members, unless one has done so within this time."""
+FIRST_LOOK_S = 30.0
+"""The look of the start serves for so long, while the schedule only waits to become a member."""
 
 
 class Schedule:
@@ -59,6 +62,8 @@ class Schedule:
         self._members_read_s: float | None = None
         """It is None until it has found itself among them."""
         self._joining = Backoff(first_pause_s=SOON_S, longest_pause_s=LATER_S)
+        self._first_look_s = -inf
+        """It has got the look of the start at this time, and that has shown nothing to do for `FIRST_LOOK_S`."""
         self._written: State | None = None
         """It has written this state last."""
         self._lost_at: tuple[bytes, int] | None = None
@@ -72,6 +77,15 @@ class Schedule:
     @property
     def has_joined(self) -> bool:
         return self._members_read_s is not None
+
+    def begin_with(self, look: Look) -> None:
+        """Give it a look before its first turn. The runs of a deleted group must have been skipped."""
+        self.look = look
+        state = look.state
+        has_own_rule = state is not None and state.rule == self._rule.text
+        if state is not None and has_own_rule and not is_out_of_reach(state, self._rule, look.now_s) and state.next_s > look.now_s + 2 * FIRST_LOOK_S:
+            self._has_set_rule = True
+            self._first_look_s = monotonic()
 
     def take_turn(self, client: Client) -> float:
         """Make at most one change, and return the pause before the next turn."""
@@ -94,11 +108,15 @@ class Schedule:
         return 0.0 if state == self._written else SystemRandom().uniform(*STANDBY_S)
 
     def _attempt(self, client: Client, store: Store) -> float:
+        age_s = monotonic() - self._first_look_s
         try:
-            ensure_topic(client, self.topic, create_topic)
-            if self.look is None:
-                skip_runs_of_deleted_group(client, self.topic)
-            pause_s = self._step(client, store)
+            if self.look is not None and not self.has_joined and age_s < FIRST_LOOK_S:
+                pause_s = self._wait_for_tick(client, self.look._replace(now_ms=self.look.now_ms + round(1000 * age_s)))
+            else:
+                ensure_topic(client, self.topic, create_topic)
+                if self.look is None:
+                    skip_runs_of_deleted_group(client, self.topic)
+                pause_s = self._step(client, store)
         except (ClientError, OSError) as error:
             pause_s = self.errors.fail(error, monotonic())
             if self.errors.take_warning():

@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from datetime import timedelta
 from typing import NamedTuple
 
 import msgspec
 
 from chronik._clock import monotonic
-from chronik._jobs.client.provisioning import request_topic
+from chronik._jobs.client.provisioning import request_topics
 from chronik._jobs.client.requests import ask
 from chronik._jobs.queries import JobQuery, JobState
-from chronik._jobs.settings import RETENTION_PAUSE, SCHEDULE_PREFIX
+from chronik._jobs.settings import RETENTION_PAUSE, SCHEDULE_PREFIX, TOPIC_GROUP
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.setup_cache import Key
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
+from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import check_leader, ignoring
 from chronik._kafka.client.producing.request import EncodedBatch, produce
+from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
@@ -34,6 +37,7 @@ TOPIC_SETTINGS = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.b
 """A limit of age would delete the state of a yearly schedule."""
 SEARCHED_RECORDS = (1, 16, 10_000)
 """The steps of the search for the state. Each process can have left an invalid record after it."""
+FIRST_LOOK_RECORDS = 4
 _UNFINISHED = frozenset(JobState) - {JobState.DYING}
 
 
@@ -78,9 +82,48 @@ def survey(client: Client, names: Collection[str], leader: int) -> Survey:
     return Survey({topic: (metadata.topic_id(topic), end) for (topic, _), end in ends.items()}, now_ms, monotonic())
 
 
-def create_topic(client: Client, name: str) -> None:
+def first_looks(client: Client, names: Collection[str]) -> dict[str, Look]:
+    """Look at many schedules, with a few requests for each leader. It leaves out those whose state is not among their last records.
+
+    It does not ask for their runs, so each that has had one counts as busy.
+    """
+    looks = {}
+    metadata = client.snapshot(names)
+    for leader in set(metadata.leaders.values()):
+        found = survey(client, [name for name in names if metadata.leaders.get((name, 0)) == leader], leader)
+        ends = {name: (topic_id, end) for name, (topic_id, end) in found.ends.items() if topic_id is not None}
+        states = _last_states(client, ends)
+        for name, (topic_id, end) in ends.items():
+            state = states.get(name)
+            if state is not None or end == 0:
+                is_busy = state is not None and state.run is not None
+                looks[name] = Look(state, topic_id, end, found.now_ms, is_busy, leader)
+    return looks
+
+
+def _last_states(client: Client, ends: dict[str, tuple[bytes, int]]) -> dict[str, State | None]:
+    """`ends` has the id and the end of each topic. They have one leader."""
+    offsets = {(name, 0): max(end - FIRST_LOOK_RECORDS, 0) for name, (_, end) in ends.items() if end}
+    if not offsets:
+        return {}
+    with Fetcher(client, topic_ids={name: topic_id for name, (topic_id, _) in ends.items()}) as fetcher:
+        fetched = fetcher.fetch(offsets)
+    states = {}
+    for (name, number), found in fetched:
+        _, end = ends[name]
+        next_offset, records = committed_records(found, offsets[name, number])
+        if next_offset == end and not found.error_code:
+            states[name] = _state_in(list(records))
+    return states
+
+
+def group_key(topic: str) -> Key:
+    return Key("topic", topic, (TOPIC_GROUP,))
+
+
+def create_topic(client: Client, *names: str) -> None:
     """It names its group, so that a run counts as unfinished before the group has begun to read."""
-    request_topic(client, name, 1, TOPIC_SETTINGS | {"share.group.id": name})
+    request_topics(client, 1, {name: TOPIC_SETTINGS | {TOPIC_GROUP: name} for name in names})
 
 
 def skip_runs_of_deleted_group(client: Client, topic: str) -> None:
@@ -88,6 +131,9 @@ def skip_runs_of_deleted_group(client: Client, topic: str) -> None:
 
     The deletion has taken the group's name out of the topic, so no job is left. The end is read first, so it precedes any new tick.
     """
+    names_group = any(one.value == topic for one in client.cached(group_key(topic)) or ())
+    if names_group:
+        return
     ends = list_offsets(client, {(topic, 0): LATEST})
     if ends[topic, 0] and not share_groups.has_jobs(client, topic):
         with ignoring(ErrorCode.NON_EMPTY_GROUP):  # another process has come first
@@ -144,9 +190,16 @@ class Store:
 
 def _newest_state(reader: Reader) -> State | None:
     for count in SEARCHED_RECORDS:
-        records = [record for _, record in reader.last(count)]
-        for record in reversed(records):
-            state = state_of(record)
-            if state is not None and state.offset == record.offset:
-                return state
+        state = _state_in([record for _, record in reader.last(count)])
+        if state is not None:
+            return state
+    return None
+
+
+def _state_in(records: Sequence[Record]) -> State | None:
+    """Return the newest valid state."""
+    for record in reversed(records):
+        state = state_of(record)
+        if state is not None and state.offset == record.offset:
+            return state
     return None

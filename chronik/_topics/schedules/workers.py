@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from datetime import datetime
 
 from chronik._jobs.client.attempts import attempts_mark
@@ -13,13 +14,15 @@ from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
 from chronik._topics.places import Places
+from chronik._topics.provisioning import Needs
 from chronik._topics.rollouts import rule_mark
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.schedule import SOON_S, Schedule
 from chronik._topics.schedules.services import service_mark
 from chronik._topics.schedules.states import state_of
-from chronik._topics.schedules.store import PREFIX, create_topic, skip_runs_of_deleted_group
+from chronik._topics.schedules.store import PREFIX, Look, create_topic, first_looks, group_key, skip_runs_of_deleted_group
 from chronik._topics.schedules.ticker import tickers
+from chronik._topics.setup_clients import SetupClients
 from chronik._topics.threads import Threads
 from chronik._topics.worker import REQUEST_S, Worker, WorkerState
 
@@ -62,10 +65,29 @@ class TickingWorker(ScheduleWorker):
         self.member = member_name(handler.name[:70] + attempts_mark(handler.group.attempts) + rule_mark(rule.text) + service_mark(handler.function))
         self._schedule = Schedule(handler.topic, rule, self.member)
         self.parts.append(self._schedule)
+        self._first_look: Look | None = None
 
     @property
     def is_working(self) -> bool:
         return super().is_working and self._schedule.look is not None
+
+    def needs(self) -> Needs:
+        needs = super().needs()
+        return needs._replace(keys=[*needs.keys, group_key(needs.topic)])
+
+    async def set_up(self, clients: SetupClients) -> None:
+        """The schedule gets its look only after a set-up that has succeeded, because it then takes the group to be in order."""
+        looked = clients.together(self.link, self._look_together, self)
+        await super().set_up(clients)
+        await looked
+        if self._first_look is not None:
+            self._schedule.begin_with(self._first_look)
+
+    @staticmethod
+    def _look_together(client: Client, workers: Sequence[TickingWorker]) -> None:
+        looks = first_looks(client, [worker.handler.topic for worker in workers])
+        for worker in workers:
+            worker._first_look = looks.get(worker.handler.topic)
 
     def start(self, places: Places, threads: Threads) -> None:
         super().start(places, threads)

@@ -32,6 +32,11 @@ def describe_members(client: Client, group: str) -> Row | None:
     return client.retry(attempt)
 
 
+def describe_share_members(client: Client, group: str) -> Row | None:
+    """Do the same for a share group, with one request in place of three."""
+    return client.retry(lambda: _share(client.coordinator(group), group))
+
+
 def _member(member: Any, instance: str | None, protocol: str, tps: Iterable[TopicPartition]) -> Row:
     return {
         "member": member.member_id,

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+from chronik._clock import monotonic
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.setup_cache import Key
 from chronik._kafka.client.errors import RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
@@ -76,13 +78,9 @@ def create(client: Client, name: str, partitions: int, replicas: int, config: Ma
     return client.retry(known)
 
 
-def request_creation(
-    client: Client, topic: create_topics.CreatableTopic, validate_only: bool = False, wants_safe_replicas: bool = False
-) -> create_topics.CreatableTopicResult:
-    """Does not wait for leaders. `wants_safe_replicas`: the default is three with three nodes, unless the operator has chosen one."""
-    request = create_topics.CreateTopicsRequest(
-        topics=[topic], timeout_ms=client.timeout_ms, validate_only=validate_only, wants_safe_replicas=wants_safe_replicas
-    )
+def request_creation(client: Client, topic: create_topics.CreatableTopic, validate_only: bool = False) -> create_topics.CreatableTopicResult:
+    """Does not wait for leaders."""
+    request = create_topics.CreateTopicsRequest(topics=[topic], timeout_ms=client.timeout_ms, validate_only=validate_only)
 
     def attempt() -> create_topics.CreatableTopicResult:
         answer = client.controller().ask(request, create_topics.CreateTopicsResponse).topics[0]
@@ -90,6 +88,21 @@ def request_creation(
         return answer
 
     return client.retry(attempt, repeatable=False)
+
+
+def request_missing(client: Client, wanted: Sequence[create_topics.CreatableTopic]) -> None:
+    """Create those of the topics that do not exist, and raise the first refusal. Does not wait for leaders.
+
+    Their default is three replicas with three nodes, unless the operator has chosen one.
+    """
+    request = create_topics.CreateTopicsRequest(topics=list(wanted), timeout_ms=client.timeout_ms, wants_safe_replicas=True)
+
+    def attempt() -> None:
+        for answer in client.controller().ask(request, create_topics.CreateTopicsResponse).topics:
+            if answer.error_code != ErrorCode.TOPIC_ALREADY_EXISTS:
+                check(answer.error_code, f"create topic {answer.name}", answer.error_message)
+
+    client.retry(attempt, repeatable=False)
 
 
 def add_partitions(client: Client, name: str, count: int) -> None:
@@ -126,6 +139,16 @@ ALL_BROKERS = "all"
 
 def settings(client: Client, kind: str, name: str) -> list[Row]:
     """All settings of a topic or broker: name, value, source, whether somebody has set it (`changed`)."""
+    return _rows(describe_settings(client, kind, name))
+
+
+def cached_settings(client: Client, key: Key) -> list[Row]:
+    """Return `settings`, or at least those of the key. With a client `for_setup` they can be some seconds old, so no change should rest on them."""
+    cached = client.cached(key)
+    return settings(client, key.kind, key.name) if cached is None else _rows(cached)
+
+
+def _rows(configs: Iterable[describe_configs.DescribeConfigsResourceResult]) -> list[Row]:
     return [
         {
             "name": config.name,
@@ -134,7 +157,7 @@ def settings(client: Client, kind: str, name: str) -> list[Row]:
             "changed": config.config_source not in _DEFAULTS,
             "read_only": config.read_only,
         }
-        for config in describe_settings(client, kind, name)
+        for config in configs
     ]
 
 
@@ -186,7 +209,10 @@ def change_settings(
         found = _connection(client, kind, name).ask(request, incremental_alter_configs.IncrementalAlterConfigsResponse).responses[0]
         check(found.error_code, f"change settings of {kind} {name}", found.error_message)
 
-    client.retry(attempt)
+    try:
+        client.retry(attempt)
+    finally:
+        client.cache.setup.on_change(kind, name, monotonic())
 
 
 def _connection(client: Client, kind: str, name: str) -> Any:

@@ -6,13 +6,14 @@ import copy
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from chronik._clock import monotonic
 from chronik._kafka.client import retries
 from chronik._kafka.client.connection.connection import CLIENT_ID, OPEN, Connection
 from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.connection.metadata import Address, MetadataCache, MetadataSnapshot, TopicMetadata, check_topic
+from chronik._kafka.client.connection.setup_cache import Key
 from chronik._kafka.client.errors import (
     Cause,
     NetworkError,
@@ -65,6 +66,7 @@ class Client:
         self._client_id = client_id
         self.seconds = seconds
         self.cache = cache or MetadataCache()
+        self._reads_setup_cache = False
         self._connections: dict[Connection, Address] = {}
 
     def another(self) -> Self:
@@ -72,6 +74,16 @@ class Client:
         other = copy.copy(self)
         other._connections = {}
         return other
+
+    def for_setup(self) -> Self:
+        """Return another client, whose `cached` has answers. The caller must keep `cache.setup` up to date."""
+        other = self.another()
+        other._reads_setup_cache = True
+        return other
+
+    def cached(self, key: Key) -> Any:
+        """Return the answer in the `SetupCache`, or None."""
+        return self.cache.setup.get(key) if self._reads_setup_cache else None
 
     @property
     def access(self) -> Access:
@@ -275,6 +287,9 @@ class Client:
         return self._connect(self._address(found.node_id, found.host, found.port))
 
     def find_coordinator(self, group: str) -> FindCoordinatorResponse:
+        prefetched = self.cache.setup.coordinators.pop(group, None) if self._reads_setup_cache else None
+        if prefetched is not None:
+            return prefetched
         request = FindCoordinatorRequest(key=group, key_type=0)
         found = self.any().ask(request, FindCoordinatorResponse, 3)
         check(found.error_code, f"coordinator of group {group}", found.error_message)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from chronik._kafka.client.connection.setup_cache import SetupCache
 from chronik._kafka.client.errors import Cause, RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
@@ -84,6 +85,7 @@ class MetadataCache:
         """Of all brokers that a response has named. The leader of a cached topic may be missing in a later response."""
         self.silent: set[Address] = set()
         """Addresses that have timed out. They are tried last."""
+        self.setup = SetupCache()
         self._topics: dict[str, TopicMetadata] = {}
         self._pruned_s = 0.0
 

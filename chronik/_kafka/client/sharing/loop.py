@@ -150,7 +150,7 @@ class ShareLoop:
         selector.register(self._wakeup, selectors.EVENT_READ, partial(self._wakeup.wait, 0))
         self._channels = stack.enter_context(closing(Channels(self._client, selector, self._wakeup)))
         refresh = stack.enter_context(closing(Refresh(BackgroundClient(self._client.another(), self._wakeup))))
-        heartbeat_pool = stack.enter_context(closing(ClientPool(self._client, HEARTBEATS_AT_ONCE, self._wakeup.set)))
+        heartbeat_pool = stack.enter_context(closing(ClientPool(self._client.for_setup(), HEARTBEATS_AT_ONCE, self._wakeup.set)))
         return Shared(self._client.cache, self._channels, refresh, heartbeat_pool)
 
     def _turn(self, shared: Shared, selector: selectors.BaseSelector) -> None:

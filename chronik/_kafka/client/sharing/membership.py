@@ -13,14 +13,15 @@ from math import inf
 from typing import NamedTuple
 
 from chronik._clock import monotonic
-from chronik._kafka.client.administration.topics import setting_values
+from chronik._kafka.client.administration.topics import cached_settings
 from chronik._kafka.client.connection.background import BackgroundJobs
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.setup_cache import Key, Version
 from chronik._kafka.client.errors import NoBrokerError, RefusedError, UnreachableError, check
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing.holdings import TopicIdPartition
 from chronik._kafka.client.sharing.loop import Shared
-from chronik._kafka.client.sharing.refresh import Found, Question, Version, is_replaced
+from chronik._kafka.client.sharing.refresh import Found, Question, is_replaced
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorResponse
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
@@ -34,7 +35,8 @@ BEATS_IN_TIMEOUT = 3
 Prepare = Callable[[Client, Mapping[str, bytes | None]], bool | None]
 """Runs before each heartbeat, with the id of each subscribed topic, or None for a missing one. A new id is read only after it has succeeded.
 
-It returns True if it has nothing to do until a topic, a setting or a right changes.
+It returns True if it has nothing to do until a topic, a setting or a right changes. It must learn that from the `SetupCache` or the controller,
+because another broker may lack the last change.
 """
 
 
@@ -48,6 +50,13 @@ class _State(NamedTuple):
 
     ids: Mapping[str, bytes | None]
     version: Version | None
+
+
+class _Settled(NamedTuple):
+    """The last preparation has found nothing to do in `state`, so heartbeats may be `interval_s` apart."""
+
+    state: _State
+    interval_s: float
 
 
 class ShareMembership:
@@ -82,10 +91,7 @@ class ShareMembership:
         self._epoch = JOIN
         self._coordinator: FindCoordinatorResponse | None = None
         """It has answered the last heartbeat."""
-        self._prepared: _State | None = None
-        """The last preparation has found nothing to do in this state."""
-        self._settled_interval_s: float | None = None
-        """The next one has confirmed that, so heartbeats may be so far apart."""
+        self._settled: _Settled | None = None
         self._refresh.ask(self)
 
     def refresh_leaders(self) -> None:
@@ -132,9 +138,7 @@ class ShareMembership:
             self._wake()
 
     def _note_state(self, state: _State) -> None:
-        """New ids are prepared at once. So is a new version, unless the member prepares every `REFRESH_S` anyway."""
-        may_be_settled = self._prepared == self._state
-        if state.ids != self._state.ids or (may_be_settled and state != self._state):
+        if state != self._state:
             self._beat_at_s = 0.0
         self._state = state
 
@@ -178,8 +182,7 @@ class ShareMembership:
 
     def _beat(self, state: _State, client: Client) -> Exception | None:
         """Returns the error of the heartbeat, and raises that of the preparation."""
-        is_settled = state == self._prepared and self._settled_interval_s is not None
-        if not is_settled:
+        if self._settled is None or self._settled.state != state:
             self._run_preparation(state, client)
         is_backing_off = self._heartbeats.backoff.lasting(monotonic()) is not None
         send = client.attempt if is_backing_off else client.retry
@@ -190,17 +193,13 @@ class ShareMembership:
         return None
 
     def _run_preparation(self, state: _State, client: Client) -> None:
-        """Only the second one in the same state settles the member, because the first may have asked a broker that lacked the last change."""
-        is_second = state == self._prepared
-        self._prepared = None
-        self._settled_interval_s = None
+        self._settled = None
         has_nothing_to_do = bool(state.ids) and self._prepare(client, state.ids)
         if not has_nothing_to_do or state.version is None:
             return
-        if is_second:
-            timeout_ms = int(setting_values(client, "group", self._group)["share.session.timeout.ms"])
-            self._settled_interval_s = max(timeout_ms / 1000 // BEATS_IN_TIMEOUT, REFRESH_S)
-        self._prepared = state
+        values = {row["name"]: row["value"] for row in cached_settings(client, Key("group", self._group))}
+        timeout_s = int(values["share.session.timeout.ms"]) / 1000
+        self._settled = _Settled(state, max(timeout_s // BEATS_IN_TIMEOUT, REFRESH_S))
 
     def _heartbeat(self, client: Client, topics: list[str]) -> None:
         if not topics and self._epoch == JOIN:
@@ -219,8 +218,8 @@ class ShareMembership:
             self._coordinator = coordinator
 
     def _beaten(self, state: _State, error: Exception | None) -> None:
-        interval_s = self._settled_interval_s if state == self._state else None
-        self._beat_at_s = min(self._beat_at_s, self._refresh.next_round_s(interval_s or REFRESH_S))
+        interval_s = REFRESH_S if self._settled is None else self._settled.interval_s
+        self._beat_at_s = min(self._beat_at_s, self._refresh.next_round_s(interval_s))
         readable = frozenset(one for one in state.ids.values() if one is not None)
         self.changes += readable != self.readable
         self.readable = readable

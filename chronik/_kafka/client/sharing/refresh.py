@@ -1,21 +1,25 @@
-"""Reads the metadata for all members of a `ShareLoop`, with one request for all that are due. It runs on the loop's thread, and never blocks."""
+"""Reads the metadata for all members of a `ShareLoop`, with one request for all that are due. It runs on the loop's thread, and never blocks.
+
+After a change of the cluster's metadata it also fills the `SetupCache`, from which the members then check their topics and groups.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import NamedTuple, Protocol
 
 from chronik._clock import monotonic
+from chronik._kafka.client.administration.prefetching import prefetch
 from chronik._kafka.client.connection.background import BackgroundClient
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import MetadataSnapshot
+from chronik._kafka.client.connection.setup_cache import Version
+from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.sharing.holdings import TopicIdPartition
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
-
-Version = tuple[str | None, int]
-"""The id of a cluster, and a number that changes with any of its topics, settings or rights."""
 
 
 class Question(NamedTuple):
@@ -36,7 +40,7 @@ class Found(NamedTuple):
     renamed: Mapping[bytes, MetadataResponseTopic]
     """These topics have lost their names to others, and still exist."""
     version: Version | None
-    """It is None if the broker does not tell."""
+    """It is that of the `SetupCache`, and None if the broker does not tell."""
 
 
 class Follower(Protocol):
@@ -57,7 +61,11 @@ def _look_up(questions: Collection[Question], client: Client) -> Found:
     number = client.retry(lambda: client.any().metadata_version())
     metadata = client.snapshot({name for question in questions for name in question.names})
     former_ids = {source.topic_id for question in questions for source in question.sources if is_replaced(source, metadata)}
-    return Found(metadata, client.topics_by_id(former_ids), None if number is None else (client.cluster_id, number))
+    version = None if number is None else (client.cluster_id, number)
+    if version != client.cache.setup.version:
+        with suppress(ClientError, OSError):  # the members still need their leaders, and then ask for themselves
+            prefetch(client)
+    return Found(metadata, client.topics_by_id(former_ids), client.cache.setup.version)
 
 
 class Refresh:
