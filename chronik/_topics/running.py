@@ -23,6 +23,8 @@ from chronik._topics.worker import REQUEST_S, Worker
 
 log = logging.getLogger("chronik")
 WATCH_S = 0.25
+WORKERS_IN_WATCH = 100
+"""The watch for failures checks about so many workers in `WATCH_S`, so that its cost does not grow with their number."""
 
 
 class Running:
@@ -37,7 +39,7 @@ class Running:
 
         Use it in a health check.
         """
-        return stuck_call(self._workers) or _first_problem(self._workers, lambda errors: errors.lasting(monotonic()))
+        return stuck_call(self._workers) or _first_problem(self._workers, Backoff.lasting)
 
     async def wait(self) -> NoReturn:
         """Wait for as long as the handlers can work, also through outages.
@@ -51,26 +53,30 @@ class Running:
 
 async def wait_for_failure(workers: Sequence[Worker], has_parent: bool) -> NoReturn:
     """See `Running.wait`. Under a parent, stuck calls are no failure: the process retires."""
+    pause_s = WATCH_S * max(len(workers) / WORKERS_IN_WATCH, 1)
     while True:
-        problem = _first_problem(workers, lambda errors: errors.final(monotonic()))
+        problem = _first_problem(workers, Backoff.final)
         if problem is not None:
             raise TopicError(problem)
         for worker in workers:
-            if worker.is_blocked and not has_parent and not is_debugged():
+            if worker.timeouts.count and worker.is_blocked and not has_parent and not is_debugged():
                 raise TopicError(f"stuck calls have taken all places: {worker.timeouts.problem(monotonic())}")
-        await asyncio.sleep(WATCH_S)
+        await asyncio.sleep(pause_s)
 
 
 def stuck_call(workers: Sequence[Worker]) -> str | None:
     """Describe a call that only the end of the process can stop."""
-    return next(filter(None, (worker.timeouts.problem(monotonic()) for worker in workers)), None)
+    limited = (worker for worker in workers if worker.handler.timeout_s is not None)
+    return next(filter(None, (worker.timeouts.problem(monotonic()) for worker in limited)), None)
 
 
-def _first_problem(workers: Sequence[Worker], error_of: Callable[[Backoff], Exception | None]) -> str | None:
+def _first_problem(workers: Sequence[Worker], error_of: Callable[[Backoff, float], Exception | None]) -> str | None:
+    now_s = monotonic()
     for worker in workers:
-        error = next(filter(None, (part.crash or error_of(part.errors) for part in worker.parts)), None)
-        if error is not None:
-            return f"{worker.handler.name} cannot work: {explained(error)}"
+        for part in worker.parts:
+            error = part.crash or error_of(part.errors, now_s)
+            if error is not None:
+                return f"{worker.handler.name} cannot work: {explained(error)}"
     return None
 
 

@@ -11,6 +11,7 @@ import chronik
 from chronik._kafka.client.administration.topics import add_partitions
 from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.sharing import membership, pump, session
+from chronik._kafka.protocol._generated.metadata import MetadataRequest
 from chronik._topics.handlers import handlers_of
 from chronik._topics.running import working
 from chronik._topics.schedules.workers import worker_for
@@ -33,6 +34,7 @@ def requests(monkeypatch):
     monkeypatch.setattr(Connection, "start", lambda self, request, version: sent.append(request) or start(self, request, version))
     monkeypatch.setattr(session, "IDLE_WAIT_S", HOUR_S)
     monkeypatch.setattr(membership, "REFRESH_S", 0.2)
+    monkeypatch.setattr(membership, "ROUNDS_WITH_VERSION", 1)
     return sent
 
 
@@ -130,6 +132,24 @@ async def test_a_start_prepares_all_handlers_on_a_few_threads_and_clients(kafka,
     async with chronik.running(*handlers([])):
         assert len(used) == HANDLERS
         assert len(set(used)) <= THREADS
+
+
+@pytest.mark.slow
+async def test_only_a_new_version_makes_handlers_read_the_metadata_early(kafka, requests, monkeypatch):
+    seen = []
+    async with chronik.running(*handlers(seen, 1)):
+        await come_to_rest(kafka, requests, 1)
+        monkeypatch.setattr(membership, "ROUNDS_WITH_VERSION", 10**6)
+
+        def has_only_read_versions():
+            last = [one for one in requests[:] if isinstance(one, MetadataRequest) or getattr(one, "any_order", False)][-2 * ROUNDS :]
+            return kinds_of(last) == {"ApiVersions": 2 * ROUNDS}
+
+        await kafka.async_wait_for(has_only_read_versions, PATIENCE_S)
+        with client_of(kafka) as client:
+            add_partitions(client, "t0", 2)
+        kafka.produce("t0", "new", partition=1)
+        await kafka.async_wait_for(lambda: seen == ["new"], PATIENCE_S)
 
 
 def declare_all(count):

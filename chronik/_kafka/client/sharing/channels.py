@@ -25,8 +25,8 @@ from chronik._kafka.protocol.message import Message
 
 VERSION = 2
 """ShareFetch and ShareAcknowledge can renew locks from this version on."""
-CHANNELS_MAX = 100
-"""One connection has at most so many. A broker stops reading it at 1,000 open requests."""
+CHANNELS_MAX = 250
+"""One connection has at most so many. A broker stops reading it at 1,000 open requests, and goes on at 500: waiting fetches must be fewer."""
 PROBE_S = 0.6
 """A connection that waits for responses sends a probe when it has had none for so long."""
 DOUBT_S = 1.5

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
+from math import inf
 from typing import Any, NamedTuple, Protocol
 
 from chronik._clock import monotonic
@@ -64,7 +65,7 @@ class Registration:
     def __init__(self, make_pump: Callable[[Shared], Pump], on_end: Callable[[Exception | None], None]) -> None:
         self.on_end = on_end
         self.due_s = 0.0
-        self.is_woken = False
+        self.has_ended = False
         self._make_pump = make_pump
         self._pump: Pump | None = None
         self._loop: ShareLoop | None = None
@@ -82,17 +83,17 @@ class Registration:
 
     def set(self) -> None:
         """Let the pump step soon. Any thread may call it."""
-        self.is_woken = True
         if self._loop is not None:
+            self._loop.woken[self] = None
             self._loop.wake()
 
     def mark(self) -> None:
         """Do the same on the loop's own thread, without a system call."""
-        self.is_woken = True
+        if self._loop is not None:
+            self._loop.woken[self] = None
 
     def step(self, shared: Shared) -> bool:
         """Returns whether it goes on."""
-        self.is_woken = False
         if self._pump is None:
             self._pump = self._make_pump(shared)
         due_s = None
@@ -112,6 +113,10 @@ class ShareLoop:
     def __init__(self, client: Client, lock: Any, retire: Callable[[], object]) -> None:
         self.registrations: tuple[Registration, ...] = ()
         """It is replaced under `lock`, which the creator holds until it has added the first."""
+        self.woken: dict[Registration, None] = {}
+        """These step in the next turn. Any thread may add one."""
+        self._due_s = 0.0
+        """No other is due earlier."""
         self._client = client
         self._lock = lock
         self._retire = retire
@@ -157,14 +162,25 @@ class ShareLoop:
         """Wait for a response, a wakeup or a time, and then step those whom it concerns."""
         now_s = monotonic()
         due_s = min(shared.channels.watch(now_s), shared.refresh.step(now_s), shared.heartbeat_pool.step(now_s))
-        due_s = min(due_s, *[0.0 if registration.is_woken else registration.due_s for registration in self.registrations])
+        due_s = 0.0 if self.woken else min(due_s, self._due_s)
         for key, _ in selector.select(max(due_s - monotonic(), 0)):
             key.data()
         shared.channels.step()
         now_s = monotonic()
-        for registration in self.registrations:
-            if registration.is_woken or registration.due_s <= now_s:
+        if now_s >= self._due_s:
+            self._wake_due(now_s)
+        for registration in list(self.woken):
+            del self.woken[registration]
+            if not registration.has_ended:
                 self._step(registration, shared)
+
+    def _wake_due(self, now_s: float) -> None:
+        self._due_s = inf
+        for registration in self.registrations:
+            if registration.due_s <= now_s:
+                self.woken[registration] = None
+            elif registration.due_s < self._due_s:
+                self._due_s = registration.due_s
 
     def _step(self, registration: Registration, shared: Shared) -> None:
         try:
@@ -172,10 +188,13 @@ class ShareLoop:
         except Exception as error:  # noqa: BLE001 - its consumer raises it
             self._end(registration, error)
             return
-        if not goes_on:
+        if goes_on:
+            self._due_s = min(self._due_s, registration.due_s)
+        else:
             self._end(registration, None)
 
     def _end(self, registration: Registration, error: Exception | None) -> None:
+        registration.has_ended = True
         with self._lock:
             self.registrations = tuple(one for one in self.registrations if one is not registration)
             if not self.registrations:

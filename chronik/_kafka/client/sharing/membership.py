@@ -29,6 +29,8 @@ from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupH
 
 JOIN, LEAVE = 0, -1
 REFRESH_S = 5.0
+ROUNDS_WITH_VERSION = 6
+"""While the metadata keeps its version, only one in so many rounds reads the leaders. A leader that is gone refuses a fetch, or falls silent."""
 BEATS_IN_TIMEOUT = 3
 """A settled member sends so many heartbeats in the session timeout of its group."""
 
@@ -126,7 +128,11 @@ class ShareMembership:
         self._is_cluster_away = False
         self._follow_leaders(question, found)
         self._note_state(_State({name: found.metadata.topic_id(name) for name in question.topics}, found.version))
-        self._refresh.ask(self, self._refresh.next_round_s(REFRESH_S))
+        if found.version is None:
+            self._refresh.ask(self, self._refresh.next_round_s(REFRESH_S))
+        else:
+            self._refresh.ask(self, self._refresh.next_round_s(ROUNDS_WITH_VERSION * REFRESH_S))
+            self._refresh.watch(self, found.version, REFRESH_S)
         topics = [found.metadata.topics[name] for name in question.names if name in found.metadata.topics]
         is_whole = None not in self._state.ids.values() and all(len(topic.leaders) == len(topic.partitions) for topic in topics)
         if is_whole:

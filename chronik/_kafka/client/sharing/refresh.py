@@ -1,6 +1,7 @@
 """Reads the metadata for all members of a `ShareLoop`, with one request for all that are due. It runs on the loop's thread, and never blocks.
 
-After a change of the cluster's metadata it also fills the `SetupCache`, from which the members then check their topics and groups.
+Between those it only asks for the version of the cluster's metadata. After a change it also fills the `SetupCache`,
+from which the members then check their topics and groups.
 """
 
 from __future__ import annotations
@@ -57,6 +58,11 @@ def is_replaced(source: TopicIdPartition, metadata: MetadataSnapshot) -> bool:
     return metadata.topic_id(source.topic) not in (None, source.topic_id)
 
 
+def _read_version(client: Client) -> Version | None:
+    number = client.any().metadata_version()
+    return None if number is None else (client.cluster_id, number)
+
+
 def _look_up(questions: Collection[Question], client: Client) -> Found:
     number = client.retry(lambda: client.any().metadata_version())
     metadata = client.snapshot({name for question in questions for name in question.names})
@@ -80,6 +86,10 @@ class Refresh:
         """No follower wants one earlier."""
         self._asked: dict[Follower, Question] = {}
         """The request on its way is for these."""
+        self._versions: dict[Follower, Version] = {}
+        """Each wants an answer as soon as the cluster has another version than this."""
+        self._watch_at_s = inf
+        self._watch_interval_s = inf
 
     def next_round_s(self, interval_s: float) -> float:
         """Return a time within `interval_s` that is the same for all members, so that they share requests and threads."""
@@ -91,7 +101,14 @@ class Refresh:
         self._waiting[follower] = min(at_s, self._waiting.get(follower, inf))
         self._due_s = min(at_s, self._due_s)
 
+    def watch(self, follower: Follower, version: Version, interval_s: float) -> None:
+        """Let it have an earlier answer than it has asked for, within `interval_s` of a change of the version."""
+        self._versions[follower] = version
+        self._watch_interval_s = interval_s
+        self._watch_at_s = self.next_round_s(interval_s) if self._watch_at_s == inf else self._watch_at_s
+
     def withdraw(self, follower: Follower) -> None:
+        self._versions.pop(follower, None)
         self._waiting.pop(follower, None)
         self._asked.pop(follower, None)
 
@@ -100,12 +117,22 @@ class Refresh:
         self._background.collect()
         if now_s >= max(self._due_s, self._background.free_at_s):
             self._start(now_s)
-        return max(self._due_s, self._background.free_at_s)
+        if now_s >= max(self._watch_at_s, self._background.free_at_s):
+            self._watch_at_s = self.next_round_s(self._watch_interval_s) if self._versions else inf
+            self._background.start(_read_version, self._on_version, lambda _: self._on_version(None))
+        return max(min(self._due_s, self._watch_at_s), self._background.free_at_s)
+
+    def _on_version(self, version: Version | None) -> None:
+        """After a failure all ask, so that each reports a cluster that is away."""
+        for follower, known in self._versions.items():
+            if known != version:
+                self.ask(follower)
 
     def _start(self, now_s: float) -> None:
         self._asked = {follower: follower.question() for follower, at_s in self._waiting.items() if at_s <= now_s}
         for follower in self._asked:
             del self._waiting[follower]
+            self._versions.pop(follower, None)
         self._due_s = min(self._waiting.values(), default=inf)
         if self._asked:
             self._background.start(partial(_look_up, list(self._asked.values())), self._found, self._not_found)
