@@ -30,6 +30,7 @@ from broker.partition.runs import Run
 from broker.partition.shares import Change, ShareCommand, ShareLog
 from broker.shares.state.ledger import Ledger
 from chronik._formats.json_jobs import containing
+from chronik._jobs.client.letters import LetterList
 from chronik._jobs.client.listing import STATES, JobListing
 from chronik._jobs.client.paging import SEARCH_JOBS_MAX, Budget
 from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC
@@ -57,6 +58,7 @@ class Queue:
         topics.create(client, f"dlq.{name}", 1, 3, {"errors.deadletterqueue.group.enable": "true"})
         topics.change_settings(client, "group", name, {DEAD_LETTER_TOPIC: f"dlq.{name}"})
         share_groups.reset(client, name, {(name, 0): 0})
+        self._client = client
         self._name = name
         self._settings = {"bootstrap.servers": bootstrap, "log_level": 0}
         self._producer = Producer({**self._settings, "linger.ms": 0, "enable.idempotence": True})
@@ -75,7 +77,9 @@ class Queue:
                 producer.produce(f"dlq.{self._name}" if state == "dead" else self._name, bytes(100), headers=headers)
             if producer.flush(120):
                 raise StartError("the nodes did not take the jobs")
-            if state != "waiting":
+            if state == "dead":
+                LetterList(self._client, self._name, Selection()).counts()  # the leader reads them
+            elif state != "waiting":
                 self.job_s()
 
     def _headers(self, state: State, offset: int, due_ms: int) -> dict[str, str | bytes | None]:
@@ -140,7 +144,7 @@ def measure_lists(system: System, client: Client, state: State, count: int) -> N
 
     with closing(Queue(client, system.bootstrap, state)) as queue:
         queue.fill(count, state)
-        summary()  # the console counts before it lists, and the leader must have read the letters
+        summary()  # the console counts before it lists
         tabs: dict[str, tuple[State, ...]] = {"all": STATES} | {tab: (tab,) for tab in TABS}
         costs = {tab: median(cpu_ms(system, partial(first_page, states)) for _ in range(5)) for tab, states in tabs.items()}
         print(

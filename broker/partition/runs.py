@@ -309,10 +309,9 @@ class RunTable:
                 break
             if not any(wants(*kind) for kind in page.tally(wall_ms, self._times[number])):
                 continue
-            times = range(start[0], last[0] + 1)
-            for place in selected(range(len(page.times)), map(times.__contains__, page.times)):
+            for place in selected(range(len(page.times)), map(last[0].__ge__, page.times)):
                 time_ms = page.times[place]
-                if is_wanted(page.marks[place], page.failures[place], time_ms > wall_ms):
+                if time_ms >= start[0] and is_wanted(page.marks[place], page.failures[place], time_ms > wall_ms):
                     first = page.firsts[place]
                     stop = min(first + page.lengths[place], offsets.stop)
                     if max(first, offsets.start) < stop and (time_ms, stop) > start:
