@@ -194,6 +194,12 @@ def test_jobs_are_searched_and_ticked(console, cluster):
     console.fill({"Search jobs": ""})
     shows("ada", "cy")
 
+    send(cluster, "letters", ("other", "no task"))
+    console.open("topics/letters")
+    console.button("shop:send_mail").first.click()
+    expect(console.row("no task")).to_have_count(0)
+    expect(console.row("shop:send_mail")).to_have_count(6)
+
 
 def test_a_search_says_where_it_has_stopped_and_goes_on(console, cluster):
     with client_of(cluster) as client:

@@ -28,7 +28,7 @@ function dataColumns<T extends Row>(rows: T[]): Column<T>[] {
       { title: "Value", show: (row) => <Preview {...row.value} />, class: "clip value" },
     ];
   return [
-    { title: "Task", show: ({ task }) => task && <TaskName {...task} />, class: "clip task" },
+    { title: "Task", show: ({ task, value }) => task && <TaskName name={task.name} value={value.text} />, class: "clip task" },
     { title: "Id", show: ({ task, key }) => (task ? <code>{task.id}</code> : <Preview {...key} />), class: "clip key", minor: true },
     { title: "Arguments", show: ({ task, value }) => (task?.args ? <code>{argumentsOf(task)}</code> : <Preview {...value} />), class: "clip value" },
   ];

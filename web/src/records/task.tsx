@@ -1,4 +1,4 @@
-// Celery's tasks among the records of a queue.
+// The tasks among the records of a queue.
 import { setQuery } from "../router";
 import type { Task } from "./search";
 
@@ -7,10 +7,11 @@ export function argumentsOf({ args, kwargs }: Task): string {
   return kwargs === "{}" ? args : `${args} ${kwargs}`.trim();
 }
 
-/** A click shows only the tasks of this name. */
-export function TaskName({ name }: Task) {
+/** A click shows only the tasks of this name. Taskiq has it in the value, and the others in a header. */
+export function TaskName({ name, value }: { name: string; value: string }) {
+  const field = value.startsWith('{"task_id"') ? "$.task_name" : "task";
   const quoted = name.includes('"') ? `'${name}'` : `"${name}"`;
-  const filter = `task=${/^[\w.-]+$/.test(name) ? name : quoted}`;
+  const filter = `${field}=${/^[\w.-]+$/.test(name) ? name : quoted}`;
   return (
     <button type="button" class="link" title={`Show only ${name}`} onClick={() => setQuery({ filter, open: "" })}>
       {name}
