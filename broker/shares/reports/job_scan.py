@@ -18,7 +18,7 @@ from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, Soones
 
 SECTIONS_MAX = 40
 """An answer may go through the runs of so many pages."""
-TALLIES_MAX = 160
+TALLIES_MAX = 320
 """It covers so many if their tallies or lowest times are enough for the others."""
 _FIRST = attrgetter("first")
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 
 from chronik._clock import monotonic
@@ -16,8 +15,9 @@ from chronik._kafka.client.errors import RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.records.batch import HEADER
 from chronik._kafka.records.reader import OpenBatch, Record, RecordError
-from chronik._kafka.records.record_scan import record_positions
+from chronik._kafka.records.record_scan import position_after
 
 FETCH_BYTES = 128 << 10
 STEP_OFFSETS = 500
@@ -71,32 +71,34 @@ class _Batch:
     def __init__(self, data: memoryview | None) -> None:
         self.exists = data is not None
         self._opened: OpenBatch | None = None
-        self._positions: list[int] = []
-        self._offsets: Sequence[int] = ()
+        self._position = 0
+        """The records before it lie below all offsets that are still to come."""
+        self._has_gaps = False
+        """Compaction has removed records, so an offset does not say how many come before it."""
         if data is not None:
-            with suppress(ValueError, IndexError):
-                opened = OpenBatch(data)
-                self._positions = record_positions(opened.data, opened.count)[:-1]
-                self._offsets = _offsets_of(opened, self._positions)
-                self._opened = opened
+            with suppress(RecordError):
+                self._opened = OpenBatch(data)
+                last_offset_delta = HEADER.unpack_from(data)[6]
+                self._has_gaps = self._opened.count != last_offset_delta + 1
 
     def records(self, first: int, stop: int) -> list[Record]:
-        if self._opened is None:
-            return _without_content(first, stop) if self.exists else []
-        positions = self._positions[bisect_left(self._offsets, first) : bisect_left(self._offsets, stop)]
-        try:
-            return list(map(self._opened.record_at, positions))
-        except RecordError:
-            return _without_content(first, stop)
+        if self._opened is not None:
+            try:
+                return self._parse(self._opened, first, stop)
+            except (ValueError, IndexError):
+                self._opened = None
+        return [Record(offset, -1, None, None) for offset in range(first, stop)] if self.exists else []
 
-
-def _offsets_of(batch: OpenBatch, positions: list[int]) -> Sequence[int]:
-    """Only compaction leaves gaps between the records of a batch."""
-    if not positions:
-        return ()
-    offsets = range(batch.offset_at(positions[0]), batch.offset_at(positions[-1]) + 1)
-    return offsets if len(offsets) == len(positions) else list(map(batch.offset_at, positions))
-
-
-def _without_content(first: int, stop: int) -> list[Record]:
-    return [Record(offset, -1, None, None) for offset in range(first, stop)]
+    def _parse(self, batch: OpenBatch, first: int, stop: int) -> list[Record]:
+        records: list[Record] = []
+        while self._position < len(batch.data):
+            offset = batch.offset_at(self._position)
+            if offset >= stop:
+                break
+            if offset >= first:
+                records.append(batch.record_at(self._position))
+            passed = 1 if offset >= first or self._has_gaps else first - offset
+            self._position = position_after(batch.data, self._position, passed)
+            if offset == stop - 1:
+                break
+        return records

@@ -116,6 +116,20 @@ def record_positions(records: bytes, count: int) -> list[int]:
     return positions
 
 
+def position_after(records: bytes, at: int, count: int) -> int:
+    """Return the position after `count` records from `at` on. Raises IndexError or ValueError if they are malformed."""
+    for _ in range(count):
+        length = records[at]
+        if length < 0x80:
+            at += 1 + (length >> 1)
+        elif records[at + 1] < 0x80:
+            at += 2 + ((length & 0x7F) >> 1) + (records[at + 1] << 6)
+        else:
+            length, at = unsigned(records, at)
+            at += length >> 1
+    return at
+
+
 def _after_field(records: bytes, at: int) -> int:
     length = records[at]
     at += 1
