@@ -25,6 +25,7 @@ NEVER = (1 << 63) - 1
 _TYPES, _RUN_BYTES, _ZSTD = "qqqH", 26, 4
 _FAILURE_BITS = 0xF3FF
 """Of a mark: the deliveries and the cause."""
+_CAUSE_BITS = 0x0300
 _NO_TIME = range(0)
 _PAIR = b"\x92"
 """The first byte of a stored page that has failures. It is a pair of frames in msgpack; any other page is one frame."""
@@ -328,42 +329,86 @@ class RunTable:
 
     def put(self, run: Run) -> None:
         """Add a run, or replace the one with its first offset."""
-        first, length, time_ms = run.first, run.stop - run.first, NEVER if run.cause else run.due_ms
-        if self._pages and first <= self._pages[-1].firsts[-1]:
-            self.pop(first)
+        first, length, failure = run.first, run.stop - run.first, run.failure
+        time_ms = NEVER if run.cause else run.due_ms
+        mark = _mark(run) if run.deliveries or run.cause or run.ending else 0
         if not self._pages:
             self._pages, self._starts, self._times = [_Page([array(kind) for kind in _TYPES], [])], [first], [NEVER]
         number = max(bisect_right(self._starts, first) - 1, 0)
         page = self._pages[number]
         place = bisect_left(page.firsts, first)
+        if place == len(page.firsts) or page.firsts[place] != first:
+            self._insert(number, place, first, length, time_ms, mark, failure and _shared(failure))
+        elif page.times[place] == time_ms and page.marks[place] == mark and page.failures[place] == failure:
+            self._resize(page, place, length)
+        else:
+            self._delete(number, place)
+            self.put(run)
+
+    def pop(self, first: int) -> Run | None:
+        run = self.find(first)
+        if run is None or run.first != first:
+            return None
+        self.discard(first)
+        return run
+
+    def discard(self, first: int) -> None:
+        """Remove the run with this first offset, if there is one."""
+        number = bisect_right(self._starts, first) - 1
+        if number < 0:
+            return
+        firsts = self._pages[number].firsts
+        place = bisect_right(firsts, first) - 1
+        if firsts[place] == first:
+            self._delete(number, place)
+
+    def cut(self, first: int, stop: int) -> None:
+        """Remove these records from the one run that has them all. What is left of the run stays in its page."""
+        number = bisect_right(self._starts, first) - 1
+        page = self._pages[number]
+        place = bisect_right(page.firsts, first) - 1
+        before = first - page.firsts[place]
+        after = page.firsts[place] + page.lengths[place] - stop
+        if before:
+            self._resize(page, place, before)
+            if after:
+                self._insert(number, place + 1, stop, after, page.times[place], page.marks[place], page.failures[place])
+        elif after:
+            self._resize(page, place, after)
+            page.firsts[place] = stop
+            self._starts[number] = page.firsts[0]
+        else:
+            self._delete(number, place)
+
+    def _insert(self, number: int, place: int, first: int, length: int, time_ms: int, mark: int, failure: str) -> None:
+        page = self._pages[number]
         page.firsts.insert(place, first)
         page.lengths.insert(place, length)
         page.times.insert(place, time_ms)
-        page.marks.insert(place, _mark(run))
-        page.failures.insert(place, run.failure and _shared(run.failure))
-        self._account(page, run, 1)
-        self._starts[number] = page.firsts[0]
+        page.marks.insert(place, mark)
+        page.failures.insert(place, failure)
+        self._count += 1
+        self._account(page, place, length)
+        if not place:
+            self._starts[number] = first
         if 0 < time_ms < self._times[number]:
             self._times[number] = time_ms
-        if self._earliest is not None and 0 < time_ms < self._earliest:
-            self._earliest = time_ms
+            if self._earliest is not None and time_ms < self._earliest:
+                self._earliest = time_ms
         if len(page.firsts) > PAGE_RUNS:
             at = PAGE_RUNS if place == PAGE_RUNS and page is self._pages[-1] else PAGE_RUNS // 2
             self._replace(number, 1, [page.part(slice(at)), page.part(slice(at, None))])
 
-    def pop(self, first: int) -> Run | None:
-        number = bisect_right(self._starts, first) - 1
-        if number < 0:
-            return None
+    def _resize(self, page: _Page, place: int, length: int) -> None:
+        self._account(page, place, length - page.lengths[place])
+        page.lengths[place] = length
+
+    def _delete(self, number: int, place: int) -> None:
         page = self._pages[number]
-        place = bisect_left(page.firsts, first)
-        if place == len(page.firsts) or page.firsts[place] != first:
-            return None
-        run, time_ms = page.run(place), page.times[place]
-        for column in page.columns:
-            del column[place]
-        del page.failures[place]
-        self._account(page, run, -1)
+        time_ms = page.times[place]
+        self._count -= 1
+        self._account(page, place, -page.lengths[place])
+        del page.firsts[place], page.lengths[place], page.times[place], page.marks[place], page.failures[place]
         if time_ms == self._earliest:
             self._earliest = None
         if not page.firsts:
@@ -374,20 +419,19 @@ class RunTable:
             self._starts[number] = page.firsts[0]
             if time_ms == self._times[number] != page.times[0]:
                 self._times[number] = page.earliest_ms()
-        return run
 
-    def _account(self, page: _Page, run: Run, sign: int) -> None:
-        records = sign * (run.stop - run.first)
+    def _account(self, page: _Page, place: int, records: int) -> None:
+        """Count so many more records of the run at `place`."""
+        mark = page.marks[place]
         page.packed = b""
         page.tally_holds = _NO_TIME
-        self._count += sign
         self.records += records
-        if run.has_failed:
+        if mark & _FAILURE_BITS or page.failures[place]:
             self.failed += records
-        if run.cause:
+        if mark & _CAUSE_BITS:
             page.dead += records
             self.dead += records
-        elif not run.due_ms:
+        elif not page.times[place]:
             page.parked += records
             self.parked += records
 

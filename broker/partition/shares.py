@@ -196,7 +196,7 @@ class ShareLog:
         if change.history:
             progress.history = (progress.history + change.history)[-HISTORY_MAX:]
         for first in change.finished:
-            progress.runs.pop(first)
+            progress.runs.discard(first)
         for run in change.runs:
             progress.runs.put(run)
 

@@ -121,6 +121,12 @@ class Loader:
 
         It removes the spans that are done. It returns its cost, or 0 if the caller must wait for `loaded`. So many `keys` take turns.
         """
+        done = 0
+        while done < len(spans) and self._slices.is_open(spans[done][0]):
+            done += 1
+        if done:
+            del spans[:done]
+            return done
         offset = spans[0][0]
         window = self.find(offset)
         if window is None and offset >= self.partition.log_start_offset:

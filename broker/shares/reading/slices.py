@@ -53,6 +53,11 @@ class SliceCache:
         cached = self._slices[self._starts[place - 1]]
         return cached if offset < cached.stop else None
 
+    def is_open(self, offset: int) -> bool:
+        """Return whether a slice has the batch of this offset open."""
+        cached = self.find(offset)
+        return cached is not None and cached.place_of(offset) in cached.opened
+
     def add(self, window: Window, offset: int, keys: int, is_lean: bool) -> None:
         """Copy the records from `offset` on, which no slice has, unless the first is too large. Each of so many `keys` gets an equal share."""
         bytes_max = LEAN_SLICES_BYTES if is_lean else SLICES_BYTES

@@ -344,7 +344,7 @@ class Ledger:
             self._wake(self.waiting.earliest())
 
     def _wake(self, run: Run) -> None:
-        self.waiting.pop(run.first)
+        self.waiting.discard(run.first)
         self.runs[run.first] = run
         heappush(self._ready, run.first)
 
@@ -437,13 +437,12 @@ class Ledger:
 
     def _take_waiting(self, run: Run, first: int, stop: int) -> Run:
         """Remove and return the part of a waiting run from `first` to before `stop`."""
-        self.waiting.pop(run.first)
-        self._changed[run.first] = None
-        if run.first < first:
-            self._keep_waiting(run.part(run.first, first))
+        part = run.part(max(run.first, first), min(run.stop, stop))
+        self.waiting.cut(part.first, part.stop)
+        self._changed[run.first] = run.part(run.first, first) if run.first < first else None
         if stop < run.stop:
-            self._keep_waiting(run.part(stop, run.stop))
-        return run.part(max(run.first, first), min(run.stop, stop))
+            self._changed[stop] = run.part(stop, run.stop)
+        return part
 
     # Scheduling by key
 
@@ -482,16 +481,16 @@ class Ledger:
         """Make some records of a waiting run ready. `offsets` ascend."""
         if not offsets:
             return
-        self.waiting.pop(run.first)
         rest = run.first
         for first, stop in spans_of(offsets):
+            self.waiting.cut(first, stop)
             if rest < first:
-                self._keep_waiting(run.part(rest, first))
+                self._changed[rest] = run.part(rest, first)
             self._store(run.part(first, stop))
             heappush(self._ready, first)
             rest = stop
         if rest < run.stop:
-            self._keep_waiting(run.part(rest, run.stop))
+            self._changed[rest] = run.part(rest, run.stop)
 
     def park(self, first: int, stop: int) -> None:
         """Take the time from the waiting records from `first`, where a run begins, to before `stop`."""

@@ -67,3 +67,28 @@ def test_the_old_formats_are_read_and_kept_until_a_command_allows_pages():
 def test_earlier_versions_skip_the_ending_of_a_run():
     earlier = msgspec.defstruct("Run", ["first", "stop", "deliveries", "due_ms", "cause"], array_like=True)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(Run(5, 7, 1, 99)), type=earlier) == earlier(5, 7, 1, 99, 0)
+
+
+@pytest.mark.parametrize("seed", range(examples(3)))
+def test_runs_that_are_cut_or_resized_agree_with_their_records(seed, monkeypatch):
+    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
+    random, table, plain = Random(seed), RunTable(), {}
+    kinds = [{}, {}, {"due_ms": 5}, {"due_ms": 9, "deliveries": 2, "failure": "OSError"}, {"cause": 1}, {"ending": 2}]
+    for first in range(0, 600, 50):
+        run = Run(first, first + 50, **random.choice(kinds))
+        table.put(run)
+        plain |= dict.fromkeys(range(run.first, run.stop), run.part(0, 0))
+    while plain:
+        first = random.choice(list(plain))
+        run = table.find(first)
+        stop = min(first + random.choice((1, 1, 3, 50)), run.stop)
+        if run.first < first and stop == run.stop and random.random() < 0.5:
+            table.put(run.part(run.first, first))
+        else:
+            table.cut(first, stop)
+        plain = {offset: kind for offset, kind in plain.items() if not first <= offset < stop}
+        assert {offset: one.part(0, 0) for one in table for offset in range(one.first, one.stop)} == plain
+        rebuilt = RunTable.unpack(table.pack())
+        for field in ("records", "dead", "parked", "failed", "first_offset", "earliest_ms"):
+            assert getattr(table, field) == getattr(rebuilt, field), field
+        assert (list(table), len(table)) == (list(rebuilt), len(rebuilt))
