@@ -168,7 +168,7 @@ release-check: compiled
 test-long: $(STAMP)
 	$(BIN)/python -m pytest -m long -rfEs $(TESTS)
 
-# An ordinary user installs the last commit with Python 3.11, 3.14 and 3.15, and follows the tutorial. It is a part of test-long.
+# An ordinary user installs the last commit with each supported Python, and follows the tutorial. It is a part of test-long.
 test-newcomer: $(STAMP)
 	$(BIN)/python -m pytest tests/packaging/test_newcomer.py
 

@@ -1,4 +1,4 @@
-"""`make test-newcomer`: an ordinary user follows the tutorial outside the checkout, with the newest dependencies and several versions of Python.
+"""`make test-newcomer`: an ordinary user follows the tutorial outside the checkout, with the newest dependencies and each supported version of Python.
 
 The git URL has the last commit of this checkout. Only the ports differ from the page, because the usual ones may be taken.
 """
@@ -25,7 +25,7 @@ from tests.systems import tutorial
 from tools import wheels
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1800)]
-PYTHONS = ["3.11", "3.14", "3.15"]
+PYTHONS = re.findall(r"Programming Language :: Python :: (3\.\d+)", (CHECKOUT / "pyproject.toml").read_text())
 INSTALLATIONS = [*((python, "wheel", "uv") for python in PYTHONS), *((python, "git", "pip") for python in some(PYTHONS[::-1]))]
 PAGE = tutorial.PAGE
 (LATER_LIBRARIES,) = re.findall(r"^pip install (duckdb.*)$", PAGE, re.MULTILINE)
