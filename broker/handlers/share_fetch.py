@@ -273,6 +273,7 @@ class _PendingFetch:
         if (delivery := self._deliveries.get(partition_id)) is not None:
             result.records = delivery.records()
             result.is_urgent = delivery.is_urgent and self._demand.prefetches
+            result.is_quiet = delivery.is_quiet and self._demand.prefetches
             result.acquired_records = [
                 AcquiredRecords(first_offset=first, last_offset=stop - 1, delivery_count=count, ending=ending)
                 for first, stop, count, ending in delivery.acquired

@@ -227,6 +227,7 @@ class Worker:
         self.errors = consumer.errors
         self._fit_prefetch(consumer)
         consumer.count_calls(handler.last_attempt, round(1000 * (handler.timeout_s or 0)))
+        consumer.let_accepts_wait()
         consumer.subscribe([handler.topic])
 
     def stop_taking(self) -> None:

@@ -10,8 +10,9 @@ import pytest
 import chronik
 from chronik._kafka.client.administration.topics import add_partitions
 from chronik._kafka.client.connection.connection import Connection
-from chronik._kafka.client.sharing import membership, pump, session
+from chronik._kafka.client.sharing import holdings, membership, pump, session
 from chronik._kafka.protocol._generated.metadata import MetadataRequest
+from chronik._kafka.sharing import Verdict
 from chronik._topics.handlers import handlers_of
 from chronik._topics.running import working
 from chronik._topics.schedules.workers import worker_for
@@ -104,6 +105,26 @@ async def test_a_fetch_at_rest_gets_no_job_after_its_group_was_forbidden(kafka, 
         kafka.produce("t0", "secret")
         await kafka.async_wait_for(lambda: "share group g0" in caplog.text, PATIENCE_S)
     assert seen == []
+
+
+async def test_single_values_are_reported_together_and_at_the_latest_by_the_stop(kafka, requests, monkeypatch):
+    monkeypatch.setattr(holdings, "QUIET_GATHER_S", HOUR_S)
+    monkeypatch.setattr(holdings, "GATHER_S", 0)
+    seen = []
+    kafka.create_topic("t0")
+    async with chronik.running(*handlers(seen, 1)):
+        for number in range(ROUNDS):
+            await handled(kafka, str(number), seen)
+
+    reports = []
+    for request in requests:
+        if type(request).__name__ in ("ShareFetchRequest", "ShareAcknowledgeRequest"):
+            batches = [batch for topic in request.topics for one in topic.partitions for batch in one.acknowledgement_batches]
+            reports += [batches] if batches else []
+    accepts = [batch for batches in reports for batch in batches if batch.acknowledge_types == [Verdict.ACCEPT]]
+    assert sorted(offset for batch in accepts for offset in range(batch.first_offset, batch.last_offset + 1)) == list(range(ROUNDS))
+    without_renewal = [batches for batches in reports if all(batch in accepts for batch in batches)]
+    assert len(without_renewal) <= 3, "the first, the stop, and a call that ends after the stop has begun"
 
 
 @pytest.mark.slow

@@ -164,7 +164,8 @@ def _share_fetch(request: StructSchema, response: StructSchema) -> Roots:
     calls = _own(_field("counts_calls", "bool")), _own(_field("call_timeout_ms", "int64"), 1)
     request = _after(request, "forgotten_topics_data", *calls, _own(_field("idle_wait_ms", "int32"), 2))
     response = _after(response, "responses.partitions.acquired_records.delivery_count", _own(_field("ending", "int8", default=-1)))
-    return _notes(request, _after(response, "responses.partitions.acquired_records", _own(_field("is_urgent", "bool"))))
+    hints = _own(_field("is_urgent", "bool")), _own(_field("is_quiet", "bool"), 1)
+    return _notes(request, _after(response, "responses.partitions.acquired_records", *hints))
 
 
 def _safe_replicas(request: StructSchema, response: StructSchema) -> Roots:

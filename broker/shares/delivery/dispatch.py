@@ -37,6 +37,7 @@ class Dispatch:
         if delivery.acquired:
             queue.has_retried = self._ledger.runs[delivery.acquired[0].first].was_delivered
             delivery.is_urgent = queue.scheduler.is_urgent(self._demand.taken, len(delivery.acquired))
+            delivery.is_quiet = self._is_quiet()
         if queue.lease is not None and cost < COST_PER_TURN:
             self._maybe_ask_for_tokens(queue.lease)
         if cost:
@@ -56,6 +57,13 @@ class Dispatch:
             return False
         may_be_replacement = queue.may_overtake or queue.partition.config.replaced
         return not (may_be_replacement and queue.holds_back(queue))
+
+    def _is_quiet(self) -> bool:
+        """Return whether the fetch has emptied the queue, and the next jobs need neither a slot nor a lock that these jobs have."""
+        queue, ledger = self._queue, self._ledger
+        is_emptied = not ledger.ready_count and ledger.end_offset >= self._settings.readable_end(queue.partition)
+        has_spare_locks = self._free_locks() > ledger.locked_records
+        return is_emptied and has_spare_locks and queue.scheduler.rule is None
 
     def _fill_fairly(self) -> int:
         """Fill the response, with new jobs if it is their turn and there are any. Return the cost."""

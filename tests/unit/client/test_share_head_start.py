@@ -50,6 +50,7 @@ class Scene:
         self.requests.append(request)
         if isinstance(request, share_fetch.ShareFetchRequest):
             self._fetch_id = len(self.requests)
+            self.is_fetching = request.max_records > 0
         return len(self.requests)
 
     def step(self):
@@ -58,12 +59,13 @@ class Scene:
         self.due_s = self._pump.step(self.now_s)
         return [type(request) for request in self.requests[before:]]
 
-    def respond(self, after_s, jobs):
+    def respond(self, after_s, jobs, first=0, **fields):
         self.now_s += after_s
-        partition = share_fetch.PartitionData(partition_index=0)
+        self.is_fetching = False
+        partition = share_fetch.PartitionData(partition_index=0, **fields)
         if jobs:
-            partition.records = bytes(build_batch([Record(0, 0, None, b"job")] * jobs, 0))
-            partition.acquired_records = [share_fetch.AcquiredRecords(first_offset=0, last_offset=jobs - 1, delivery_count=1)]
+            partition.records = first.to_bytes(8, "big") + bytes(build_batch([Record(0, 0, None, b"job")] * jobs, 0))[8:]
+            partition.acquired_records = [share_fetch.AcquiredRecords(first_offset=first, last_offset=first + jobs - 1, delivery_count=1)]
         topic = share_fetch.ShareFetchableTopicResponse(topic_id=SOURCE.topic_id, partitions=[partition])
         self._channel.responses.append((self._fetch_id, share_fetch.ShareFetchResponse(responses=[topic])))
 

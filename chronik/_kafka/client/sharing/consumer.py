@@ -82,6 +82,11 @@ class ShareConsumer:
             self._holdings.calls = CallRules(True, timeout_ms)
             self._holdings.suspect_delivery = last_attempt
 
+    def let_accepts_wait(self) -> None:
+        """Let an accept that nobody waits for gather with others for `QUIET_GATHER_S`. A crash in that time repeats its job."""
+        with self._lock:
+            self._holdings.lets_accepts_wait = True
+
     def suspect_all_interrupted(self) -> None:
         """Take turns with all jobs whose member was lost, and not only with those that are close to their last attempt.
 

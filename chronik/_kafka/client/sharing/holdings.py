@@ -15,6 +15,8 @@ GATHER_S = 0.025
 """An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
 URGENT_GATHER_S = 0.002
 """Urgent jobs use this time instead. The first after their arrival never waits, so that only commits limit the rate of one key."""
+QUIET_GATHER_S = 0.1
+"""An accept that nobody waits for uses this time instead, so that the single jobs of a nearly empty queue share a commit, too."""
 SURPLUS_S = 2.0
 """A record that the owner has not taken after this time goes back, for other members."""
 SUSPECT_DELIVERY = 4
@@ -50,6 +52,8 @@ class Job:
     """Its final verdict may have arrived before."""
     is_urgent: bool = False
     """Its group keeps the order of keys, and the leader needs its verdict to go on."""
+    is_quiet: bool = False
+    """Its queue was empty behind it, and no other job needs its verdict."""
     reason: str = ""
     delay_ms: int = NO_DELAY
     is_postponed: bool = False
@@ -91,6 +95,8 @@ class Holdings:
         self.suspects_all_interrupted = False
         self.lost: deque[Job] | None = None
         """Unless it is None, the owner takes from it the unsettled jobs that are lost."""
+        self.lets_accepts_wait = False
+        """The owner accepts a job after its call, and allows `QUIET_GATHER_S`."""
         self.topics: frozenset[str] = frozenset()
         self.due_at: dict[TopicIdPartition, float] = {}
         self._due: dict[TopicIdPartition, dict[Job, None]] = {}
@@ -104,13 +110,16 @@ class Holdings:
         """The owner has taken these, and has not settled them."""
         self._last_suspect: Job | None = None
         self._is_owner_away = False
-        self._gathers_until_s = 0.0
+        self._sent_s = -inf
+        """Verdicts have last gone at this time."""
         self._urgent_gathers_until_s = 0.0
 
     # The owner
 
     def subscribe(self, topics: frozenset[str], now_s: float) -> None:
+        """The verdicts of topics that are left out go at once, because the owner may be draining."""
         self.topics = topics
+        self.due_at |= {source: now_s for source in self.due_at if source.topic not in topics}
         self._release([job for job in (*self._fresh, *self._suspects) if job.source.topic not in topics], now_s)
 
     def take(self) -> Job | None:
@@ -146,15 +155,24 @@ class Holdings:
 
     def settle(self, job: Job, verdict: Verdict, now_s: float) -> bool:
         """Returns whether a request is due earlier than before."""
-        at_s = max(now_s, self._urgent_gathers_until_s if job.is_urgent else self._gathers_until_s)
-        if job.ending >= Ending.INTERRUPTED:
-            at_s = now_s  # the next call may crash, which would count for this one, too
+        at_s = max(now_s, self._gathers_until_s(job, verdict))
         was_due = self.due_at.get(job.source, inf) <= at_s
         was_half_empty = self.is_half_empty
+        was_full = self.room <= 0
         self._taken.discard(job)
         job.verdict = verdict
         self._send(job, at_s)
-        return not was_due or (self.is_half_empty and not was_half_empty)
+        needs_own_fetch = was_full and not self.is_soon(self.due_at.get(job.source, inf), now_s)
+        return not was_due or needs_own_fetch or (self.is_half_empty and not was_half_empty)
+
+    def _gathers_until_s(self, job: Job, verdict: Verdict) -> float:
+        if job.ending >= Ending.INTERRUPTED:
+            return -inf  # the next call may crash, which would count for this one, too
+        if job.is_urgent:
+            return self._urgent_gathers_until_s
+        is_draining = job.source.topic not in self.topics
+        may_wait = self.lets_accepts_wait and job.is_quiet and verdict == Verdict.ACCEPT and not is_draining
+        return self._sent_s + (QUIET_GATHER_S if may_wait else GATHER_S)
 
     def fail(self, job: Job, reason: str, now_s: float) -> None:
         """Let the job's ACCEPT report a failure. If that is given already, a late one follows it, or takes its place."""
@@ -165,7 +183,7 @@ class Holdings:
             self.forget(job)
             late = Job(job.source, job.record, job.delivery, now_s, Verdict.ACCEPT, reason=reason, is_late=True)
             self._locked.setdefault(key, late)
-            self._send(late, max(now_s, self._gathers_until_s))
+            self._send(late, max(now_s, self._gathers_until_s(late, Verdict.ACCEPT)))
 
     @property
     def taken_count(self) -> int:
@@ -237,8 +255,12 @@ class Holdings:
     def next_due_s(self, sources: Collection[TopicIdPartition]) -> float:
         return min((at_s for source, at_s in self.due_at.items() if source in sources), default=inf)
 
+    def is_soon(self, due_s: float, now_s: float) -> bool:
+        """Whether a fetch may wait for verdicts that are due at this time."""
+        return due_s <= now_s + GATHER_S
+
     def pop_due(self, sources: Collection[TopicIdPartition], now_s: float) -> list[Job]:
-        self._gathers_until_s = now_s + GATHER_S
+        self._sent_s = now_s
         self._urgent_gathers_until_s = now_s + URGENT_GATHER_S
         jobs: list[Job] = []
         for source in [one for one in self._due if one in sources]:

@@ -222,7 +222,7 @@ class SharePump:
         with self._lock:
             asked = self._portion(link, session) if now_s >= session.fetch_at_s else 0
             due_s = self._holdings.next_due_s(link.sources)
-            has_verdicts = due_s < inf
+            has_verdicts = self._holdings.is_soon(due_s, now_s)
             are_verdicts_due = now_s >= due_s
             has_waited = session.fetch_at_s > 0
             is_fetch_due = asked and (not has_verdicts or has_waited or self._holdings.is_half_empty)

@@ -186,7 +186,15 @@ def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterat
     for acquired in result.acquired_records:
         for offset in range(acquired.first_offset, acquired.last_offset + 1):
             if offset in records:
-                yield Job(source, records[offset], acquired.delivery_count, now_s, is_urgent=result.is_urgent, ending=acquired.ending)
+                yield Job(
+                    source,
+                    records[offset],
+                    acquired.delivery_count,
+                    now_s,
+                    is_urgent=result.is_urgent,
+                    is_quiet=result.is_quiet,
+                    ending=acquired.ending,
+                )
             else:
                 yield Job(source, Record(offset, -1, None, None), acquired.delivery_count, now_s, without_record)
 

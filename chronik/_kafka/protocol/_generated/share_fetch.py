@@ -211,7 +211,7 @@ class AcquiredRecords(Structure):
 
 
 class PartitionData(Structure):
-    __slots__ = ("partition_index", "error_code", "error_message", "acknowledge_error_code", "acknowledge_error_message", "current_leader", "records", "acquired_records", "is_urgent")
+    __slots__ = ("partition_index", "error_code", "error_message", "acknowledge_error_code", "acknowledge_error_message", "current_leader", "records", "acquired_records", "is_urgent", "is_quiet")
 
     partition_index: int
     error_code: int
@@ -222,6 +222,7 @@ class PartitionData(Structure):
     records: Buffer | None
     acquired_records: list[AcquiredRecords]
     is_urgent: bool
+    is_quiet: bool
 
     def __init__(
         self,
@@ -235,6 +236,7 @@ class PartitionData(Structure):
         records: Buffer | None = None,
         acquired_records: list[AcquiredRecords] = UNSET,
         is_urgent: bool = False,
+        is_quiet: bool = False,
     ) -> None:
         self.partition_index = partition_index
         self.error_code = error_code
@@ -245,6 +247,7 @@ class PartitionData(Structure):
         self.records = records
         self.acquired_records = [] if acquired_records is UNSET else acquired_records
         self.is_urgent = is_urgent
+        self.is_quiet = is_quiet
 
 
 class ShareFetchableTopicResponse(Structure):
@@ -1006,6 +1009,7 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
         _tags = buffer[position]
         position += 1
         is_urgent = False
+        is_quiet = False
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -1022,6 +1026,11 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
                     position += 1
                     if position != _tag_end:
                         raise bad_tag("PartitionData.is_urgent", position, _tag_end)
+                elif _tag == 10001:
+                    is_quiet = _S_t.unpack_from(buffer, position)[0]
+                    position += 1
+                    if position != _tag_end:
+                        raise bad_tag("PartitionData.is_quiet", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(PartitionData)
@@ -1034,6 +1043,7 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
         item.records = records
         item.acquired_records = acquired_records
         item.is_urgent = is_urgent
+        item.is_quiet = is_quiet
         append(item)
     return items, position
 
@@ -1219,7 +1229,7 @@ def _encode_partition_data_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             _encode_acquired_records_list_v1(out, _items)
-        if item.is_urgent:
+        if item.is_urgent or item.is_quiet:
             _count = 0
             _section = bytearray()
             if item.is_urgent:
@@ -1227,6 +1237,11 @@ def _encode_partition_data_list_v1(out, items):
                 _body = bytearray()
                 _body += _S_t.pack(item.is_urgent)
                 write_tag(_section, 10000, _body)
+            if item.is_quiet:
+                _count += 1
+                _body = bytearray()
+                _body += _S_t.pack(item.is_quiet)
+                write_tag(_section, 10001, _body)
             write_uvarint(out, _count)
             out += _section
         else:
