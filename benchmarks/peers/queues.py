@@ -25,22 +25,19 @@ class Store(NamedTuple):
 
 
 class Queue(NamedTuple):
-    """`module`: has the job, and sends it. `worker`: the arguments of Python. `has_fsync`: a send returns only after an fsync.
-
-    `when_idle`: further variables for the worker of single jobs, which would slow down that of a backlog.
-    """
+    """`module`: has the job, and sends it. `worker`: the arguments of Python. `has_fsync`: a send returns only after an fsync."""
 
     store: Callable[[Children, Path], AbstractContextManager[Store]]
     module: str
     worker: Sequence[str]
     has_fsync: bool
     variables: Mapping[str, str] = {}
-    when_idle: Mapping[str, str] = {}
 
 
 @contextmanager
-def _chronik(children: Children, folder: Path) -> Iterator[Store]:
+def _chronik(children: Children, folder: Path, nodes: int) -> Iterator[Store]:
     system = Chronik(children)
+    system.nodes = nodes
     try:
         system.start(folder)
         yield Store(f"chronik://{system.bootstrap.replace(',', ';')}", lambda: list(system.pids().values()))
@@ -63,20 +60,22 @@ def _postgres(_children: Children, _folder: Path) -> Iterator[Store]:
         yield Store(server.url(), lambda: [one.pid for one in server.processes()])
 
 
-def _handler(name: str) -> Queue:
+def _handler(name: str, nodes: int = 3) -> Queue:
     module = f"{_PACKAGE}.{name}"
-    return Queue(_chronik, module, [str(Path(sys.executable).with_name("chronik")), "run", module], has_fsync=True)
+    return Queue(partial(_chronik, nodes=nodes), module, [str(Path(sys.executable).with_name("chronik")), "run", module], has_fsync=True)
 
 
-def _dramatiq(has_fsync: bool, program: str = "dramatiq", threads: int = 8) -> Queue:
+def _dramatiq(has_fsync: bool, program: str = "dramatiq", threads: int = 8, polls_often: bool = False) -> Queue:
     """Its default of 8 threads with a large prefetch handles empty jobs faster than 100 threads. Greenlets gain only without fsync.
 
-    The short timeout makes it poll every millisecond, but also wakes its other threads that often.
+    With `polls_often`, it asks for jobs every millisecond, but also wakes its other threads that often.
     """
     module = f"{_PACKAGE}.with_dramatiq"
     worker = [str(Path(sys.executable).with_name(program)), module, "--processes", "1", "--threads", str(threads)]
     variables = {"dramatiq_queue_prefetch": str(2 * CONCURRENCY)}
-    return Queue(partial(_redis, has_fsync=has_fsync), module, worker, has_fsync, variables, when_idle={"dramatiq_worker_timeout": "2"})
+    if polls_often:
+        variables["dramatiq_worker_timeout"] = "2"
+    return Queue(partial(_redis, has_fsync=has_fsync), module, worker, has_fsync, variables)
 
 
 def _arq(has_fsync: bool) -> Queue:
@@ -87,8 +86,10 @@ def _arq(has_fsync: bool) -> Queue:
 QUEUES = {
     "chronik": _handler("with_chronik"),
     "chronik-threads": _handler("with_chronik_threads"),
+    "chronik-one-node": _handler("with_chronik_threads", nodes=1),
     "dramatiq": _dramatiq(has_fsync=False),
     "dramatiq-fsync": _dramatiq(has_fsync=True),
+    "dramatiq-fsync-polling": _dramatiq(has_fsync=True, polls_often=True),
     "dramatiq-gevent": _dramatiq(has_fsync=False, program="dramatiq-gevent", threads=CONCURRENCY),
     "arq": _arq(has_fsync=False),
     "arq-fsync": _arq(has_fsync=True),
