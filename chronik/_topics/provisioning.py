@@ -16,7 +16,7 @@ from chronik._jobs.client.group_setup import (
     create_dead_letters,
     expiry_key,
 )
-from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, UNREAD, request_topics
+from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, UNREAD, request_topics, topic_key
 from chronik._jobs.settings import KEY_ORDER
 from chronik._kafka.client.administration.prefetching import prefetch, prefetch_coordinators
 from chronik._kafka.client.connection.client import Client
@@ -55,8 +55,6 @@ class Needs(NamedTuple):
     group: str
     create: Callable[..., None]
     """It takes a client, and the names of any number of such topics."""
-    keys: Sequence[Key]
-    """It reads these settings of its topic."""
 
 
 def create_topic(client: Client, *names: str) -> None:
@@ -71,7 +69,7 @@ def prepare_together(client: Client, needs: Sequence[Needs]) -> None:
     cache = client.cache.setup
     groups = {one.group for one in needs}
     cache.want(Key("group", group) for group in groups)
-    cache.want(key for one in needs for key in (Key(METADATA, one.topic), *one.keys))
+    cache.want(key for one in needs for key in (Key(METADATA, one.topic), topic_key(one.topic)))
     if prefetch(client) is None:
         return
     readable = [GroupSetup(client, group) for group in groups if client.cached(Key("group", group))]

@@ -22,7 +22,7 @@ from typing import Any, Protocol, TypeVar
 from chronik._clock import monotonic, wall_time
 from chronik._jobs.client.attempts import attempts_mark
 from chronik._jobs.client.labels import member_name, reason_of
-from chronik._jobs.client.provisioning import Provisioner, ensure_topic, retention_key
+from chronik._jobs.client.provisioning import Provisioner, ensure_topic
 from chronik._jobs.dead_letters import is_for_another_group
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
@@ -196,17 +196,13 @@ class Worker:
     async def prepare(self, clients: SetupClients) -> None:
         """Raises TopicError if the cluster refuses the handler. One that is away is waited for after `start`."""
         self.handler.values.check_type()
-        await clients.together(self.link, prepare_together, self.needs())
+        await clients.together(self.link, prepare_together, Needs(self.handler.topic, self.plan.name, self.create_topic))
         try:
             await self.set_up(clients)
         except (ClientError, OSError) as error:
             if not is_retriable(error):
                 raise TopicError(f"{self.handler.name} cannot start: {explained(error)}") from None
             log.warning("%s waits for the cluster: %s", self.handler.name, explained(error))
-
-    def needs(self) -> Needs:
-        topic = self.handler.topic
-        return Needs(topic, self.plan.name, self.create_topic, [retention_key(topic)])
 
     async def set_up(self, clients: SetupClients) -> None:
         """Make its topic and its group usable. Raises ClientError or OSError."""

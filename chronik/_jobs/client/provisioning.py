@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 
-from chronik._jobs.settings import UNREAD_MS
+from chronik._jobs.settings import TOPIC_GROUP, UNREAD_MS
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.setup_cache import METADATA, Key
@@ -29,8 +29,9 @@ Revisit = Callable[[Client, Mapping[str, str]], bool]
 """Gets the settings that a group has of its own, every few seconds. It returns True if it has nothing to do until they change."""
 
 
-def retention_key(topic: str) -> Key:
-    return Key("topic", topic, ("retention.ms",))
+def topic_key(topic: str) -> Key:
+    """Return the key of the settings that a consumer checks in its topic."""
+    return Key("topic", topic, ("retention.ms", TOPIC_GROUP))
 
 
 def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
@@ -74,8 +75,8 @@ def ensure_topic(client: Client, name: str, create: Create) -> MetadataResponseT
 
 def _may_have_mark(client: Client, topic: str) -> bool:
     """Whether the topic may still have the retention of a new one. It sends no request."""
-    cached = client.cached(retention_key(topic))
-    return cached is None or any(one.value == UNREAD_RETENTION_MS for one in cached)
+    cached = client.cached(topic_key(topic))
+    return cached is None or any((one.name, one.value) == ("retention.ms", UNREAD_RETENTION_MS) for one in cached)
 
 
 class _GroupWatch:

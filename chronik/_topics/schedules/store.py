@@ -9,14 +9,13 @@ from typing import NamedTuple
 import msgspec
 
 from chronik._clock import monotonic
-from chronik._jobs.client.provisioning import request_topics
+from chronik._jobs.client.provisioning import request_topics, topic_key
 from chronik._jobs.client.requests import ask
 from chronik._jobs.queries import JobQuery, JobState
 from chronik._jobs.settings import RETENTION_PAUSE, SCHEDULE_PREFIX, TOPIC_GROUP
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
-from chronik._kafka.client.connection.setup_cache import Key
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.consuming.reader import Reader
@@ -117,10 +116,6 @@ def _last_states(client: Client, ends: dict[str, tuple[bytes, int]]) -> dict[str
     return states
 
 
-def group_key(topic: str) -> Key:
-    return Key("topic", topic, (TOPIC_GROUP,))
-
-
 def create_topic(client: Client, *names: str) -> None:
     """It names its group, so that a run counts as unfinished before the group has begun to read."""
     request_topics(client, 1, {name: TOPIC_SETTINGS | {TOPIC_GROUP: name} for name in names})
@@ -131,7 +126,7 @@ def skip_runs_of_deleted_group(client: Client, topic: str) -> None:
 
     The deletion has taken the group's name out of the topic, so no job is left. The end is read first, so it precedes any new tick.
     """
-    names_group = any(one.value == topic for one in client.cached(group_key(topic)) or ())
+    names_group = any((one.name, one.value) == (TOPIC_GROUP, topic) for one in client.cached(topic_key(topic)) or ())
     if names_group:
         return
     ends = list_offsets(client, {(topic, 0): LATEST})

@@ -14,13 +14,12 @@ from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
 from chronik._topics.places import Places
-from chronik._topics.provisioning import Needs
 from chronik._topics.rollouts import rule_mark
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.schedule import SOON_S, Schedule
 from chronik._topics.schedules.services import service_mark
 from chronik._topics.schedules.states import state_of
-from chronik._topics.schedules.store import PREFIX, Look, create_topic, first_looks, group_key, skip_runs_of_deleted_group
+from chronik._topics.schedules.store import PREFIX, Look, create_topic, first_looks, skip_runs_of_deleted_group
 from chronik._topics.schedules.ticker import tickers
 from chronik._topics.setup_clients import SetupClients
 from chronik._topics.threads import Threads
@@ -70,10 +69,6 @@ class TickingWorker(ScheduleWorker):
     @property
     def is_working(self) -> bool:
         return super().is_working and self._schedule.look is not None
-
-    def needs(self) -> Needs:
-        needs = super().needs()
-        return needs._replace(keys=[*needs.keys, group_key(needs.topic)])
 
     async def set_up(self, clients: SetupClients) -> None:
         """The schedule gets its look only after a set-up that has succeeded, because it then takes the group to be in order."""
