@@ -1,6 +1,7 @@
 """A developer on call finds and repairs jobs in Chromium, only by what the pages offer."""
 
 import json
+import sys
 from contextlib import closing
 
 import pytest
@@ -11,7 +12,7 @@ from benchmarks.browser import chromium
 from chronik._jobs.client.paging import SEARCH_JOBS_MAX
 from chronik._kafka.client.administration import groups, share_groups, topics
 from tests.integration.console import MARKS, opened
-from tests.integration.jobs import APPLICATION, ENVIRONMENT, HOSTILE, client_of, data, send, shop
+from tests.integration.jobs import APPLICATION, ENVIRONMENT, HOSTILE, client_of, data, run, send, shop
 from tests.processes import ProcessCluster, wait_until
 from tests.topics.support import CHRONIK, started
 
@@ -234,3 +235,51 @@ def test_a_reset_shows_the_jobs_that_it_keeps_or_cancels(console, cluster):
         console.button("Apply").click()
         expect(console.dialog).to_be_hidden()
         assert len(data(cluster, "jobs packers --waiting")["jobs"]) == left
+
+
+FAILING_TASKS = """
+import os, pathlib, celery, chronik.celery
+app = celery.Celery("tasks", broker=os.environ["CHRONIK_URL"])
+
+@app.task(name="shop.tasks.send_receipt")
+def send_receipt(to):
+    if not pathlib.Path("mended").exists():
+        raise KeyError("<img src=x>")
+    pathlib.Path(to).touch()
+"""
+
+
+def test_failed_tasks_are_shown_and_then_kept(console, cluster, tmp_path):
+    (tmp_path / "tasks.py").write_text(FAILING_TASKS)
+    url = f"chronik://{cluster.bootstrap.split(',')[0]}"
+    worker = [sys.executable, "-m", "celery", "-A", "tasks", "worker", "--pool", "solo", "--without-mingle", "--without-gossip"]
+    name = "KeyError in shop.tasks.send_receipt"
+
+    def call(*addresses):
+        with started(tmp_path, url, sys.executable, "-c", f"import tasks\nfor to in {addresses}: tasks.send_receipt.delay(to)") as caller:
+            assert caller.wait() == 0
+
+    with started(tmp_path, url, *worker):
+        call("ada", "bob")
+        wait_until("the failures", lambda: data(cluster, "jobs celery.workers")["failed"] == 2)
+        text = run(cluster, "jobs celery.workers")
+        assert "2 failed" in text and name in text and "share.keep.failed.enable=true" in text
+        assert "in send_receipt\n" in run(cluster, "jobs celery.workers --failed --exception KeyError")
+        console.open("groups/celery.workers")
+        console.sees("2 tasks failed")
+        console.photograph("jobs failed tasks")
+        console.button("2: traceback", console.row(name)).click()
+        expect(console.dialog).to_contain_text('raise KeyError("<img src=x>")')
+        console.photograph("jobs failed task")
+        console.button("Close").click()
+        console.act("Keep failed tasks")
+        expect(console.button("Keep failed tasks")).to_have_count(0)
+
+        call("eve")
+        console.row(name).get_by_role("link", name="1", exact=True).click()
+        expect(console.row("celery.celery:0:2")).to_contain_text("eve")
+        console.photograph("jobs kept task")
+        (tmp_path / "mended").touch()
+        console.act("Resend", within=console.row("celery.celery:0:2"))
+        wait_until("the task", (tmp_path / "eve").exists)
+        assert not (tmp_path / "ada").exists()

@@ -8,7 +8,8 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Query, Response
 
-from admin_api.job_models import JobFilter, JobIntent, JobPlan, JobScope, JobSearch, JobTopic
+from admin_api.job_models import JobFilter, JobIntent, JobPlan, JobScope, JobSearch, JobTopic, Name
+from admin_api.models import Request
 from chronik._formats import exact_json
 from chronik._formats.json_jobs import containing, job_to_json
 from chronik._jobs.client import letters
@@ -21,6 +22,8 @@ from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.client.unfinished import Place, Selection
 from chronik._jobs.dead_letters import origin_of
 from chronik._jobs.reports import JobFacts
+from chronik._jobs.settings import KEEPS_FAILED
+from chronik._kafka.client.administration import topics
 from chronik._kafka.records.reader import Record
 from gateway.console.display import Display
 from gateway.console.reading import read_one
@@ -34,6 +37,10 @@ admin_routes = APIRouter()
 
 LIST_JOBS_MAX = 10_000
 """A page without a search reads at most so many jobs. It has to read those that no leader has, to see which are delayed."""
+
+
+class WholeGroup(Request):
+    group: Name
 
 
 class EditedLetter(NewRecord):
@@ -111,6 +118,12 @@ def resend_edited(visit: Changing, body: EditedLetter) -> Response:
     if done.last_place is None:
         raise Refused("stale", "this letter was already resent or discarded", "your change was not sent")
     return answer(Place(*done.last_place)._asdict())
+
+
+@routes.post("/jobs/keep-failed")
+def keep_failed(visit: Changing, body: WholeGroup) -> Response:
+    topics.change_settings(visit.client, "group", body.group, {KEEPS_FAILED: "true"})
+    return answer({"group": body.group})
 
 
 @routes.post("/jobs/pause")

@@ -7,6 +7,7 @@ import { Badge, Card } from "../ui/layout";
 import { Empty } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { JobActions, TickedActions } from "./actions";
+import { FailedCount } from "./failed";
 import type { Failure, Filter, Job, State, Summary } from "./search";
 import { JobTable } from "./table";
 
@@ -15,11 +16,14 @@ const URGENT: State[] = ["dead", "dying", "retrying"];
 
 export function Failures({ group, failures }: { group: string; failures: Failure[] }) {
   const linkTo = ({ exception }: Failure, tab: string) => withQuery(link("groups", group, tab), { exception });
+  const hasJobs = (row: Failure) => Object.keys(row.states).length > 0;
+  /** The name of a rejection already has its reason. */
+  const message = ({ exception, example }: Failure) => (example === exception ? "" : example.slice(exception.split(":")[0]?.length).slice(1));
   const name = (row: Failure) => (
     <>
-      <a href={linkTo(row, "all")}>{row.exception}</a>{" "}
+      {hasJobs(row) ? <a href={linkTo(row, "all")}>{row.exception}</a> : row.exception}{" "}
       <small class="muted" title={row.example}>
-        {row.example.slice(row.exception.length + 1)}
+        {message(row)}
       </small>
     </>
   );
@@ -30,6 +34,7 @@ export function Failures({ group, failures }: { group: string; failures: Failure
       class: "right",
     }),
   );
+  if (failures.some((row) => row.failed)) counts.push({ title: "Failed", show: (row) => <FailedCount failure={row} />, class: "right" });
   return (
     <Card title="Failures">
       <div class="jobs failures short">
@@ -37,8 +42,8 @@ export function Failures({ group, failures }: { group: string; failures: Failure
           rows={failures}
           columns={[{ title: "Exception", show: name, class: "clip" }, ...counts]}
           id={(row) => row.exception}
-          open={(row) => location.assign(linkTo(row, "all"))}
-          empty={<Empty title="No failures to show">Jobs that retry or are dead appear here, by exception.</Empty>}
+          open={(row) => hasJobs(row) && location.assign(linkTo(row, "all"))}
+          empty={<Empty title="No failures to show">Jobs that retry, have failed or are dead appear here, by exception.</Empty>}
         />
       </div>
     </Card>

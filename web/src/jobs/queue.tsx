@@ -4,6 +4,7 @@ import { Chart } from "../ui/chart";
 import { Notice } from "../ui/states";
 import { Hidden } from "./actions";
 import { Board, Failures } from "./board";
+import { KeepFailed } from "./failed";
 import type { Summary } from "./search";
 
 /** Time in ms, totals of done jobs and of failed attempts, and waiting jobs. */
@@ -45,13 +46,14 @@ function perMinute(history: Point[], total: 1 | 2): number[] {
 export function QueueView({
   group,
   mayAct,
+  maySet,
   summary,
   problem,
   history,
   paused_topics,
   waiting,
   problems,
-}: Queue & { group: string; mayAct: boolean }) {
+}: Queue & { group: string; mayAct: boolean; maySet: boolean }) {
   const lines = { waiting: history.map((point) => point[3]), "done/min": perMinute(history, 1), "failed/min": perMinute(history, 2) };
   return (
     <>
@@ -80,6 +82,7 @@ export function QueueView({
       {summary && (
         <>
           <Hidden names={summary.hidden} />
+          <KeepFailed group={group} summary={summary} allowed={maySet} />
           <div class="columns">
             <Failures group={group} failures={summary.failures} />
             <Chart title="Activity" times={history.map(([timeMs]) => timeMs / 1000)} lines={lines} format={compact} />

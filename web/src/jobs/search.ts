@@ -29,9 +29,23 @@ export type Job = Row & Facts;
 export type Filter = { group: string } & Partial<
   Record<"state" | "search" | "key" | "exception" | "topic", string> & Record<"partition" | "offset", Long>
 >;
-export type Failure = { exception: string; example: string; states: Partial<Record<State, number>> };
+/** `failed`: tasks that have ended with the exception, and have no dead letter. */
+export type Failure = {
+  exception: string;
+  example: string;
+  states: Partial<Record<State, number>>;
+  failed: number;
+  last_failed: (Place & { time_ms: Long; reason: string }) | null;
+};
 /** `hidden`: what the user may not read. */
-export type Summary = { topics: string[]; states: Record<State, number | null>; failures: Failure[]; hidden: string[] };
+export type Summary = {
+  topics: string[];
+  states: Record<State, number | null>;
+  failures: Failure[];
+  hidden: string[];
+  failed: number;
+  advice: string | null;
+};
 /** `searched`: the jobs that were read for this page. */
 type Found = { jobs: Job[]; next: string | null; searched: number; stopped_early: boolean };
 

@@ -102,7 +102,7 @@ export function Group({ group }: { group: string }) {
               </Notice>
             )}
             {queue ? (
-              <QueueView group={group} mayAct={may.includes("read") && !read_only} {...queue} />
+              <QueueView group={group} mayAct={may.includes("read") && !read_only} maySet={may.includes("alter_configs")} {...queue} />
             ) : (
               <Stats
                 values={{
