@@ -6,6 +6,7 @@ from heapq import heappush
 
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.groups.share.rate_limiter import RateLimiter
+from broker.coordinator.groups.share.token_bucket import TokenBucket
 from broker.shares.keys.key_queues import KeyQueues, LatestKeyQueues
 from broker.shares.keys.round_robin import RoundRobin
 from broker.shares.rates.lease import TokenLease
@@ -47,6 +48,11 @@ def _oldest_replaces_the_newest():
     return [(LatestKeyQueues, "_enqueue", line_up)]
 
 
+def _new_coordinator_has_a_full_burst():
+    original = TokenBucket.__init__
+    return [(TokenBucket, "__init__", lambda bucket, _: original(bucket, None))]
+
+
 _SHORT = {"nodes": 3, "event_seconds": 8}
 LIMIT_MUTANTS = {
     "limits: a key has one place too many": Mutant(_one_place_too_many, "TooManyOfKey", options=_SHORT),
@@ -56,6 +62,7 @@ LIMIT_MUTANTS = {
     "limits: the coordinator forgets its grants": Mutant(
         lambda: [(ShareGroup, "rate_limiter", lambda *_: RateLimiter(None))], "RatePassed", 3, _SHORT
     ),
+    "limits: a new coordinator has a full burst": Mutant(_new_coordinator_has_a_full_burst, "RatePassed", 11, {"nodes": 3}),
     "limits: the oldest value replaces the newest": Mutant(_oldest_replaces_the_newest, "LostFromQueue|KeyReordered", 1, _SHORT),
     "limits: a failed value outlives a newer one": Mutant(lambda: [(LatestKeyQueues, "take_back", KeyQueues.take_back)], "KeyReordered", 9, _SHORT),
 }

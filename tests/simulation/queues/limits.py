@@ -1,11 +1,11 @@
-"""The workload `limits`: the workload `queues` with a quiet key among busy ones, under each rule for keys, and mostly with a rate."""
+"""The workload `limits`: the workload `queues` with a quiet key among busy ones, under each rule for keys, and mostly with a rate or a burst."""
 
 from __future__ import annotations
 
 from collections import Counter, deque
 
 from broker.shares.rates.lease import ANSWER_MS_MAX
-from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE
+from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE, Rate
 from tests.simulation.invariants import Broken
 from tests.simulation.queues.cluster import GROUP
 from tests.simulation.queues.members import Deliveries
@@ -20,6 +20,9 @@ JOBS_PER_S = (80, 20)
 SPAN_S = 2
 LATE_S = (ANSWER_MS_MAX + 200) / 1000
 """A grant may arrive late, and be used a little later still."""
+BURSTING = Rate(90, 6_000, 45)
+WORK_US, REST_US = 5 * SECOND_US, 6 * SECOND_US
+"""With a burst, all members work and rest in turns. A rest is long enough to save the whole burst."""
 PASSES_MAX = 3 * KEYS * PLACES
 """New records of other keys that may pass one whose key has room: two rounds, and the records that were ready before."""
 RULES = ({KEY_CONCURRENCY: str(PLACES)}, {KEY_LATEST: "true"}, {"share.key.order.enable": "true"}, {})
@@ -86,7 +89,10 @@ class LimitedDeliveries(Deliveries):
 
 
 class LimitedCluster(OrderedCluster):
-    """The seed chooses the rule for keys, and every fifth has no rate. The rate is lifted after the faults, so that the queues get empty."""
+    """The seed chooses the rule for keys, and every fifth has no rate. Of the others, every third has a burst.
+
+    The rate is lifted after the faults, so that the queues get empty.
+    """
 
     new_deliveries = LimitedDeliveries
 
@@ -94,23 +100,55 @@ class LimitedCluster(OrderedCluster):
         self.rule = RULES[seed % len(RULES)]
         self.has_rate = seed % 5 != 4
         self.rate = JOBS_PER_S[seed % 2]
-        self.group_settings = GROUP | self.rule | ({RATE: f"{self.rate}/s"} if self.has_rate else {})
+        self.has_burst = self.has_rate and seed % 3 == 2
+        text = f"{BURSTING.jobs}/{BURSTING.period_ms // 1000}s/burst{BURSTING.burst}" if self.has_burst else f"{self.rate}/s"
+        self.group_settings = GROUP | self.rule | ({RATE: text} if self.has_rate else {})
         self._begun_us = deque()
+        self._burst_turn = -1
         super().__init__(seed, **options)
         self.pace_us = 80_000
 
     def key_of(self, value):
         return _key_of(value)
 
+    def rest_us(self):
+        place_us = self.scheduler.now_us % (WORK_US + REST_US)
+        is_resting = self.has_burst and not self.healing and place_us >= WORK_US
+        return WORK_US + REST_US - place_us if is_resting else 0
+
     def count_for_rate(self, now_us):
         if not self.has_rate or self.healing:
             return
         self._begun_us.append(now_us)
+        if self.has_burst:
+            self._count_for_burst(now_us)
+            return
         while self._begun_us[0] < now_us - SPAN_S * SECOND_US:
             self._begun_us.popleft()
         self.counts["rate_reached"] += len(self._begun_us) > 0.9 * self.rate * SPAN_S
         if len(self._begun_us) > self.rate * (SPAN_S + LATE_S) + 1:
             raise Broken(f"RatePassed: {len(self._begun_us)} deliveries in {SPAN_S} s")
+
+    def _count_for_burst(self, now_us):
+        """The deliveries of a period less `LATE_S` were all granted within one period, so the rate holds for them without a margin."""
+        span_us = 1000 * BURSTING.period_ms - LATE_S * SECOND_US
+        while self._begun_us[0] < now_us - span_us:
+            self._begun_us.popleft()
+        if len(self._begun_us) > BURSTING.jobs:
+            raise Broken(f"RatePassed: {len(self._begun_us)} deliveries in a period that allows {BURSTING.jobs}")
+        turn = now_us // (WORK_US + REST_US)
+        has_burst_begun = sum(one > now_us - SECOND_US for one in self._begun_us) >= BURSTING.burst
+        if has_burst_begun and turn != self._burst_turn:
+            self._burst_turn = turn
+            self.counts["burst_spent"] += 1
+            self.scheduler.at(1, self._maybe_kill_coordinator)
+
+    def _maybe_kill_coordinator(self):
+        """Its successor knows nothing of the burst."""
+        process = self.leader_for_clients(self.coordinator)
+        if process is not None and process.clock.alive and not self.healing and self.random.random() < 0.7:
+            self.counts["killed_after_burst"] += 1
+            self.events._kill(process)
 
     def _heal(self):
         super()._heal()

@@ -122,7 +122,8 @@ class Member:
                 self.cluster.counts["confirmed"] += len(verdicts)
             if getattr(part, "acquired_records", ()):
                 offsets = self.received(part)
-        self.later(self.random.randrange(200, 60_000), self.join if failed else partial(self.work, offsets))
+        rest_us = 0 if offsets else self.cluster.rest_us()
+        self.later(rest_us + self.random.randrange(200, 60_000), self.join if failed else partial(self.work, offsets))
 
     def received(self, part):
         values = dict(decode_values([part.records]))

@@ -122,6 +122,7 @@ class WholeCluster:
             if self.late:
                 scheduler.at(self.random.randrange(4 * SECOND_US, 15 * SECOND_US), self._join_late)
             events, disks = Events(self), DiskFaults(self)
+            self.events = events
             if self.seed % 8 in (0, 1, 2, 6):
                 disks.start()
             events.start()
