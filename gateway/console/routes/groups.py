@@ -8,6 +8,7 @@ from fastapi import APIRouter, Query, Response
 from pydantic import BaseModel
 
 from broker.coordinator.groups.lag import LagStatus
+from chronik._jobs.client.idle_limits import idle_limits
 from chronik._jobs.client.listing import JobListing
 from chronik._jobs.client.pausing import paused_topics
 from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC
@@ -17,7 +18,7 @@ from chronik._jobs.client.unfinished import Place, Selection
 from chronik._jobs.obstacles import Obstacle
 from chronik._jobs.settings import ALL_TOPICS
 from chronik._kafka.client.administration import groups, share_groups, topics
-from chronik._kafka.client.errors import ClientError
+from chronik._kafka.client.errors import DENIED, ClientError, ignoring
 from chronik._kafka.security.acls import Resource
 from gateway.console.routes.schedules import is_stopped_schedule
 from gateway.console.visit import Changing, Int, Long, Name, Reading, Visit, answer
@@ -126,6 +127,7 @@ def _queue(visit: Visit, found: dict[str, Any], watched: dict[str, Any]) -> dict
         "paused_topics": [name for name in paused if name in visible],
         "waiting": waiting,
         "problems": _visible_problems(visit, watched),
+        "idle_limits": _idle_limits(visit, found),
         "history": watched.get("history", ()),
     }
     try:
@@ -143,6 +145,16 @@ def _visible_problems(visit: Visit, watched: dict[str, Any]) -> list[dict[str, A
         if visit.visible(Resource.TOPIC, list(named)) == named:
             shown.append(problem)
     return shown
+
+
+def _idle_limits(visit: Visit, group: dict[str, Any]) -> list[str]:
+    """Limits name topics, so only a user who may see the group's settings gets them."""
+    try:
+        with ignoring(*DENIED):
+            return idle_limits(visit.client, group)
+    except ClientError as error:
+        return [f"The group's limits are unknown: {error}"]
+    return []
 
 
 @routes.get("/groups/of-record")

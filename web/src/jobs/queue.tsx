@@ -18,6 +18,8 @@ export type Queue = {
   paused_topics: string[];
   waiting: { topic: string; records: number; reason: string }[];
   problems: { reason: string; action: string }[];
+  /** Each sentence is about a limit that has no effect. */
+  idle_limits: string[];
 };
 
 const OBSTACLES: Record<string, string> = {
@@ -53,6 +55,7 @@ export function QueueView({
   paused_topics,
   waiting,
   problems,
+  idle_limits,
 }: Queue & { group: string; mayAct: boolean; maySet: boolean }) {
   const lines = { waiting: history.map((point) => point[3]), "done/min": perMinute(history, 1), "failed/min": perMinute(history, 2) };
   return (
@@ -72,6 +75,11 @@ export function QueueView({
       {problems.map(({ reason, action }) => (
         <Notice key={reason} tone="bad" title={reason}>
           Next step: {action}
+        </Notice>
+      ))}
+      {idle_limits.map((sentence) => (
+        <Notice key={sentence} tone="warn" title="Check the limits of this group">
+          {sentence}
         </Notice>
       ))}
       {problem && (
