@@ -24,6 +24,7 @@ from broker.shares.operators.job_requests import JobRequests
 from broker.shares.operators.positions import FindPartition, Positions
 from broker.shares.operators.remains import GroupRemains
 from broker.shares.rates.requests import TokenRequests
+from broker.shares.reports.schedules import ScheduleStates
 from broker.shares.retention.holds import RetentionHolds
 from wal.entry import GroupId
 
@@ -44,6 +45,7 @@ class ShareService:
         self.starter = QueueStarter(context, cluster)
         self.positions = Positions(self.table, find, cluster.peers, context.image)
         self.jobs = JobRequests(context, cluster, self.table)
+        self.schedules = ScheduleStates(context, cluster.peers, self.table)
         remains = GroupRemains(cluster, context.image, self.letters.discard_all)
         self.administration = ShareAdministration(cluster, self.positions, context.image, remains)
         self.expiry = GroupExpiry(context, cluster, self.table, self.positions, self.administration, self.letters.count)

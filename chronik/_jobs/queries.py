@@ -201,6 +201,8 @@ class JobAnswer(msgspec.Struct, frozen=True):
     """This leader has counted them, whatever the offsets of the query."""
     keeps_failed: bool = False
     """The group makes dead letters of further ones. Only an answer with `failed` says so."""
+    is_in_backoff: bool = False
+    """The only job of the query waits because it has failed, and not because it has asked to. Nodes of 0.6.0 leave it False."""
 
 
 class ActionResult(msgspec.Struct, frozen=True):

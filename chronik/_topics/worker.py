@@ -105,7 +105,7 @@ class Worker:
     """A worker is the member of a share group that works for one handler.
 
     Schedules, Taskiq and the test fixture have subclasses. They may replace any name without an underscore, above all the steps of a job:
-    `wants`, `begin`, `decode` and `settle`.
+    `wants`, `begin`, `decode`, `accept` and `settle`.
     """
 
     rollout_s = ROLLOUT_S
@@ -458,6 +458,10 @@ class Worker:
         call.began_s = monotonic()
         with tracing.processing(handler.topic, handler.group.name, job.source.number, job.record):
             await self._caller.call(call, value, record)
+        self.accept(consumer, job)
+
+    def accept(self, consumer: ShareConsumer, job: Job) -> None:
+        """Give the verdict on a job whose call has returned."""
         self.outcomes[Outcome.DONE] += 1
         consumer.settle(job, Verdict.ACCEPT)
 

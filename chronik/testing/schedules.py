@@ -8,13 +8,14 @@ from functools import partial
 from msgspec.structs import replace
 
 from chronik._jobs.client.provisioning import ensure_topic
+from chronik._jobs.schedules import State
 from chronik._topics.errors import TopicError, translated
 from chronik._topics.handlers import declared, name_of
 from chronik._topics.link import link_to
 from chronik._topics.provisioning import ensure_group
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.rules import Rule
-from chronik._topics.schedules.states import State, with_rule, with_tick
+from chronik._topics.schedules.states import with_rule, with_tick
 from chronik._topics.schedules.store import Store, create_topic
 from chronik.testing.waiting import Waiting
 

@@ -14,7 +14,15 @@ if TYPE_CHECKING:
     from chronik._kafka.client.connection.client import Client
 
 ACTIONS = ("run", "remove")
-COLUMNS = {"name": "NAME", "rule": "RULE", "status": "STATUS", "processes": "PROCESSES", "last_run": "LAST RUN", "next_run": "NEXT RUN"}
+COLUMNS = {
+    "name": "NAME",
+    "rule": "RULE",
+    "status": "STATUS",
+    "processes": "PROCESSES",
+    "last_run": "LAST RUN",
+    "success": "LAST SUCCESS",
+    "next_run": "NEXT RUN",
+}
 
 
 def add_to(app: typer.Typer) -> None:
@@ -49,13 +57,27 @@ def schedules(
 
 def _listing(rows: list[dict[str, Any]], silent: list[int]) -> Answer:
     """A list with a gap does not exit with 0."""
-    shown = [row | {"last_run": _last_run(row.get("last")), "next_run": _next_run(row)} for row in rows]
+    shown = [row | {"last_run": _last_run(row.get("last")), "success": _last_success(row), "next_run": _next_run(row)} for row in rows]
     text = table(shown, COLUMNS) if rows else ["No schedules."]
     text += [f"{row['name']} is unknown: {row['problem']}" for row in rows if "problem" in row]
-    text += [f"To see why {row['name']} fails: chronik jobs {row['group']}" for row in rows if row["status"] == "failing"]
+    text += [line for row in rows for line in _explanations(row)]
     text += [f"Broker {node} does not respond; schedules may be missing." for node in silent]
     is_complete = not silent and not any("problem" in row for row in rows)
     return Answer({"schedules": rows, "silent": silent}, text, Exit.OK if is_complete else Exit.FAILED)
+
+
+def _explanations(row: dict[str, Any]) -> list[str]:
+    name = row["name"]
+    lines = [f"{name}: {notice['reason']}; {notice['action']}" for notice in row.get("notices", ())]
+    if row["status"] == "failing" and (row["open_letters"] or (row["last"] or {}).get("exception")):
+        lines.append(f"To see why {name} fails: chronik jobs {row['group']}")
+    if row["status"] == "overdue":
+        lines.append(f"{name}: a run should have succeeded by {_local_time(row['deadline_ms'])}")
+    return lines
+
+
+def _last_success(row: dict[str, Any]) -> str | None:
+    return _local_time(row["succeeded_ms"]) if row.get("succeeded_ms") else None
 
 
 def _last_run(run: dict[str, Any] | None) -> str | None:

@@ -153,6 +153,14 @@ groups:
         annotations:
           summary: "The jobs of group {{ $labels.group }} keep failing; chronik group describe says why"
           runbook: docs/operations/queues.md
+      # The deadline follows each schedule's own rule. The value is the time of the last success. A paused schedule has the next alert.
+      - alert: ChronikScheduleOverdue
+        expr: max by (group) (chronik_schedule_last_success_timestamp_seconds) and max by (group) (chronik_schedule_deadline_timestamp_seconds) < time() unless max by (group) (chronik_consumer_status) == -2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} is overdue; {{ if $value }}its last success was at {{ $value | humanizeTimestamp }}{{ else }}no success is known{{ end }}"
+          runbook: docs/guides/schedules.md
       - alert: ChronikGroupStillPaused
         expr: max by (group) (chronik_consumer_status) == -2
         for: 24h

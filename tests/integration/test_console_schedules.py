@@ -13,6 +13,7 @@ from tests.processes import ProcessCluster, wait_until
 from tests.topics.support import CHRONIK, started
 
 pytestmark = MARKS
+NO_TIME = "\N{EN DASH}"
 REPORTS = """
 import os, time
 from datetime import timedelta
@@ -51,6 +52,8 @@ def test_schedules_are_shown_started_and_removed(tmp_path):
             console.act("Run now", within=leap)
             wait_until("the run", lambda: "leap has run" in (tmp_path / "log").read_text())
             expect(leap).to_contain_text("manual, finished")
+            expect(leap.get_by_role("cell").nth(3)).not_to_have_text(NO_TIME)
+            expect(broken.get_by_role("cell").nth(3)).to_have_text(NO_TIME)
             expect(leap).to_contain_text("-02-29 02:00:00")
             expect(broken).to_contain_text("failingValueError: <img src=x> is no report")
             expect(console.page.locator("main img")).to_have_count(0)
@@ -61,6 +64,10 @@ def test_schedules_are_shown_started_and_removed(tmp_path):
             process.send_signal(signal.SIGTERM)
             assert process.wait(WAIT_S) == 0
         expect(leap).to_contain_text("stoppedno process runs it")
+        with client_of(cluster) as client:
+            topics.change_settings(client, "group", "schedule.reports.leap", {"share.rate.limit": "mail:5/s"})
+        console.open("groups/schedule.reports.leap")
+        console.sees("share.rate.limit=mail:5/s has no effect: the group reads no topic mail")
         console.open("")
         expect(console.page.get_by_label("Groups that need attention").get_by_role("row").filter(has_text="reports.leap")).to_contain_text("stopped")
         console.open("schedules")

@@ -8,8 +8,8 @@ from itertools import pairwise
 
 import pytest
 
+from chronik._jobs.schedules import state_of
 from chronik._kafka.client.administration import share_groups
-from chronik._topics.schedules.states import state_of
 from chronik.testing import Cluster
 from tests.conditions import WAIT_S
 from tests.topics.support import CHRONIK, client_of, started

@@ -1,4 +1,4 @@
-"""Seeded steps of processes with several rules and wrong clocks against a plain model.
+"""Seeded steps of processes with several rules, successes and wrong clocks against a plain model.
 
 The broker and the worker are real; the test sets time and membership.
 """
@@ -14,7 +14,7 @@ from chronik._jobs.client.provisioning import ensure_topic
 from chronik._jobs.settings import RETENTION_PAUSE
 from chronik._kafka.client.administration import topics
 from chronik._topics import rollouts
-from chronik._topics.schedules import schedule
+from chronik._topics.schedules import schedule, successes
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.states import with_manual_run
 from chronik._topics.schedules.store import Store, create_topic
@@ -22,7 +22,7 @@ from tests.topics.support import client_of
 
 pytestmark = pytest.mark.slow
 QUEUE = "schedule.report"
-STEPS = 300
+STEPS = 500
 
 
 @dataclass
@@ -38,6 +38,26 @@ class Model:
     waiting: int | None = None
     runs: list[int] = field(default_factory=list)
     mended: int = 0
+    is_out_of_reach: bool = False
+    succeeded_s: int = 0
+    unanswered: tuple[int, ...] = ()
+    """A success is expected from each of these times on: one for each tick since the last success."""
+
+    def expected_s(self):
+        following_s = self.ticks(self.settled_s, self.settled_s + self.period_s)[0]
+        return self.unanswered[0] if self.unanswered else max(following_s, self.succeeded_s)
+
+    def success_wish(self, process):
+        """The process has measured the age of its success, and takes that from the leader's clock."""
+        if process.returned_s is None:
+            return None
+        ended_s = process.returned_s + self.error_s
+        wish = {"succeeded_s": ended_s, "unanswered": (self.ticked_s,) if ended_s < self.ticked_s <= self.now_s else ()}
+        is_stored = (ended_s, wish["unanswered"]) == (self.succeeded_s, self.unanswered[:1])
+        if is_stored or ended_s < self.succeeded_s <= self.now_s:
+            process.returned_s = None
+            return None
+        return wish
 
     def ticks(self, after_s, until_s):
         return [one for one in range(after_s + 1, until_s + 1) if one % self.period_s == 0]
@@ -50,6 +70,8 @@ class Model:
 
     def wish(self, process, processes):
         """The change that a process should try, as values of attributes."""
+        if wish := self.success_wish(process):
+            return wish
         if process.period_s != self.period_s:
             if process.has_ruled and any(one.period_s == self.period_s for one in processes):
                 return None
@@ -57,10 +79,14 @@ class Model:
             return {"period_s": process.period_s, "settled_s": max(self.ticked_s, self.owed()[0] - 1 if is_overdue else self.now_s)}
         process.has_ruled = True
         if self.would_lose_ticks(self.now_s) and self.would_lose_ticks(self.now_s - self.error_s):
-            return {"settled_s": self.now_s, "ticked_s": min(self.ticked_s, self.now_s), "mended": self.mended + 1}
+            past = {name: min(getattr(self, name), self.now_s) for name in ("ticked_s", "succeeded_s")}
+            unanswered = tuple(min(one, self.now_s) for one in self.unanswered)
+            return past | {"settled_s": self.now_s, "unanswered": unanswered, "is_out_of_reach": False, "mended": self.mended + 1}
+        if self.would_lose_ticks(self.now_s) != self.is_out_of_reach:
+            return {"is_out_of_reach": not self.is_out_of_reach}
         if self.waiting is not None or not self.owed():
             return None
-        return dict.fromkeys(("waiting", "settled_s", "ticked_s"), self.owed()[-1])
+        return dict.fromkeys(("waiting", "settled_s", "ticked_s"), self.owed()[-1]) | {"unanswered": (*self.unanswered, self.expected_s())}
 
 
 class Process:
@@ -68,6 +94,8 @@ class Process:
         rule = rule_of(timedelta(seconds=period_s), None)
         self.period_s = period_s
         self.has_ruled = False
+        self.returned_s = None
+        """By the right clock, its call has returned then, and it has not seen that in the state."""
         self.member = f"host:{number}:report{rollouts.rule_mark(rule.text)}:random"
         self.schedule = schedule.Schedule(QUEUE, rule, self.member)
 
@@ -101,11 +129,14 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
     writes = []
     records = 0
     stale = 0
+    reported = set()
     with client_of(kafka) as client:
         ensure_topic(client, QUEUE, create_topic)
         kafka.run(report)
         model = Model(1_700_000_000)
         monkeypatch.setattr(schedule, "wall_time", lambda: model.now_s - model.error_s)
+        for module in (schedule, successes):
+            monkeypatch.setattr(module, "monotonic", lambda: model.now_s - model.error_s)
         store = SlowStore(client, model)
         for number in range(3, STEPS):
             (step,) = chance.choices(["time", "look", "arrive", "run", "deploy", "manual", "clock"], [5, 8, 9, 3, 1, 0.3, 1])
@@ -132,12 +163,20 @@ def test_each_tick_runs_as_in_a_plain_model(kafka, monkeypatch, seed):
                 vars(model).update(wish if seen == records else {})
                 stale += seen != records
                 records += 1
+                state = store.look().state
+                assert (state.succeeded_s, state.deadline_s) == (model.succeeded_s, model.expected_s() + 60), number
+                assert state.is_out_of_reach == model.is_out_of_reach, number
+                reported.add(state.succeeded_s)
             elif step == "run":
                 kafka.run(report)
                 model.runs += [] if model.waiting is None else [model.waiting]
+                if model.waiting is not None and chance.random() < 0.7:  # otherwise it counts as failed
+                    process = chance.choice(processes)
+                    process.schedule.note_success()
+                    process.returned_s = model.now_s - model.error_s
                 model.waiting = None
                 assert dues == model.runs, number
-    assert len(dues) >= 3 and stale >= 3 and model.mended
+    assert len(dues) >= 3 and stale >= 3 and model.mended and len(reported) >= 3
 
 
 def test_a_restored_schedule_skips_the_ticks_that_may_have_run_since_its_backup(kafka, monkeypatch):

@@ -1,33 +1,41 @@
 """Schedules on a real cluster, with workers in the test's process."""
 
 import asyncio
+import logging
 import runpy
 import threading
 from collections import Counter
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from zoneinfo import ZoneInfo
 
 import pytest
 from confluent_kafka import Producer
+from msgspec.structs import replace
 
 import chronik
 from chronik._jobs.client.listing import JobListing
 from chronik._jobs.client.unfinished import Selection
+from chronik._jobs.schedules import Run, State
 from chronik._kafka.client.administration import groups, share_groups, topics
+from chronik._kafka.client.sharing.consumer import ShareConsumer
+from chronik._kafka.sharing import Verdict
 from chronik._topics.schedules import ticker
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.schedule import Schedule
-from chronik._topics.schedules.states import Run, State, with_manual_run, with_tick
+from chronik._topics.schedules.states import with_manual_run, with_tick
 from chronik._topics.schedules.store import Store, create_topic, survey
 from chronik.testing import Cluster
 from tests.conditions import WAIT_S
+from tests.integration.commands import ctl
 from tests.topics.support import client_of, reasons, settings
 
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
 YEARLY = "0 0 29 2 *"
 QUEUE = "schedule.report"
+MONTH_S = 30 * 86_400
 
 
 @pytest.fixture(autouse=True)
@@ -46,6 +54,12 @@ def declared(when, dues, **options):
         dues.append(due)
 
     return chronik.every(when, name="report", **options)(report)
+
+
+def listed_as(kafka, status):
+    """Return the output of `chronik schedules` if it has this status."""
+    text = ctl(kafka, "schedules")
+    return text if f" {status} " in text else None
 
 
 async def has_rule(kafka, store, text):
@@ -269,6 +283,96 @@ async def test_another_service_with_the_same_schedule_is_reported_but_no_other_v
         assert "another service" not in caplog.text
         async with chronik.running(deployed("shop", 1)):
             await kafka.async_wait_for(lambda: "Schedule tasks.cleanup also belongs to another service" in caplog.text, WAIT_S)
+            assert "tasks.cleanup: two services have this schedule" in await kafka.async_wait_for(lambda: listed_as(kafka, "failing"), WAIT_S)
+        assert "two services" not in await kafka.async_wait_for(lambda: listed_as(kafka, "ok"), WAIT_S)
+
+
+async def test_a_leaders_clock_that_is_behind_is_shown_until_it_is_corrected(kafka, monkeypatch, store):
+    behind_ms = 0
+
+    def shifted(real):
+        return lambda *arguments, **named: (found := real(*arguments, **named))._replace(now_ms=found.now_ms - behind_ms)
+
+    monkeypatch.setattr(Store, "look", shifted(Store.look))
+    monkeypatch.setattr(ticker, "survey", shifted(survey))
+    monkeypatch.setattr("chronik._topics.schedules.schedule.LATER_S", 0.2)
+    async with chronik.running(declared(HOUR, [])):
+        await has_rule(kafka, store, "every 1 h")
+        behind_ms = 86_400_000
+        assert "report: its next tick is out of reach" in await kafka.async_wait_for(lambda: listed_as(kafka, "failing"), WAIT_S)
+        behind_ms = 0
+        assert "out of reach" not in await kafka.async_wait_for(lambda: listed_as(kafka, "ok"), WAIT_S)
+
+
+def postpone_run(kafka, store, due_in_s, **verdict):
+    """Add a run, and let it wait for a month, as a leader does whose clock is ahead by so much."""
+    report = declared(YEARLY, [])
+    kafka.tick(report)
+    kafka.run(report)
+    look = store.look()
+    assert store.maybe_change(look, replace(with_manual_run(look.state, look.end, look.now_s + due_in_s), is_ahead=False))
+    with client_of(kafka) as client, closing(ShareConsumer(client, QUEUE, lambda *_: None, lambda: None, logging.getLogger("test"))) as consumer:
+        consumer.count_calls(10, 0)
+        consumer.limit(1)
+        consumer.subscribe([QUEUE])
+        consumer.settle(kafka.wait_for(consumer.take, WAIT_S), Verdict.RELEASE, delay_ms=1000 * MONTH_S, **verdict)
+        kafka.wait_for(lambda: store.look().due_ms, WAIT_S)
+
+
+@pytest.mark.parametrize(("due_in_s", "verdict"), [(0, {"reason": "ValueError"}), (MONTH_S - 600, {"counts": False})], ids=["failed", "postponed"])
+async def test_a_run_whose_retry_a_wrong_clock_has_put_out_of_reach_is_repeated(kafka, store, caplog, due_in_s, verdict):
+    dues = []
+    await asyncio.to_thread(postpone_run, kafka, store, due_in_s, **verdict)
+    async with chronik.running(declared(YEARLY, dues)):
+        await kafka.async_wait_for(lambda: dues and not store.look().is_busy, WAIT_S)
+    assert len(dues) == 1 and "would repeat its run only at" in caplog.text
+
+
+async def test_a_run_may_ask_for_any_wait_after_a_failure(kafka, store):
+    calls = []
+
+    @chronik.every(YEARLY, name="report", backoff=0.01)
+    def report(due):
+        calls.append(due)
+        raise ValueError if len(calls) == 1 else chronik.Retry(after=MONTH_S)
+
+    kafka.tick(report)
+    async with chronik.running(report):
+        await kafka.async_wait_for(lambda: (look := store.look()).due_ms > look.now_ms + 86_400_000, WAIT_S)
+    with client_of(kafka) as client:
+        Schedule(QUEUE, rule_of(YEARLY, None), "host:1:report:random").take_turn(client)
+    look = store.look()
+    assert look.due_ms > look.now_ms + 86_400_000 and len(calls) == 2
+
+
+async def test_the_last_success_is_stored_also_during_a_stop_and_outlives_failures_and_older_processes(kafka, store):
+    steps = asyncio.Queue()
+    begun = asyncio.Event()
+
+    @chronik.every(YEARLY, name="report", attempts=1, timeout=7200)
+    async def report(due):
+        begun.set()
+        if await steps.get() == "fail":
+            raise ValueError("no data")
+
+    first = kafka.tick(report)
+    began_s = store.look().now_s
+    async with chronik.running(report):
+        await begun.wait()
+        assert (store.look().state.succeeded_s, store.look().state.expected_s) == (0, first.timestamp())
+        asyncio.get_running_loop().call_later(0.2, steps.put_nowait, "return")
+    state = store.look().state
+    assert state.succeeded_s >= began_s and (state.owed_s, state.deadline_s) == (0, state.next_s + 7200)
+
+    async with chronik.running(report):
+        steps.put_nowait("fail")
+        second = await asyncio.to_thread(kafka.tick, report)
+        await kafka.async_wait_for(lambda: not store.look().is_busy, WAIT_S)
+        look = store.look()
+        assert (look.state.succeeded_s, look.state.expected_s) == (state.succeeded_s, second.timestamp())
+        assert store.maybe_change(look, State(look.end, state.rule, look.state.next_s, is_ahead=True))  # as 0.6.0 writes it
+        await kafka.async_wait_for(lambda: store.look().state.succeeded_s == state.succeeded_s, WAIT_S)
+    assert store.look().state.grace_s == 7200
 
 
 @pytest.mark.slow

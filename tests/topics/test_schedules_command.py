@@ -4,9 +4,11 @@ import json
 from datetime import timedelta
 
 import pytest
+from msgspec.structs import replace
 
 import chronik
 from chronik._kafka.client.administration import groups, topics
+from chronik._topics.schedules.store import Store
 from chronik.testing import Cluster
 from tests.conditions import WAIT_S
 from tests.integration.commands import ctl
@@ -61,8 +63,23 @@ async def test_a_running_schedule_runs_at_once_and_is_not_removed(kafka):
         await kafka.async_wait_for(lambda: kafka.records("schedule.report"), WAIT_S)
         await kafka.async_wait_for(lambda: listed(kafka).get("report", {}).get("status") == "ok", WAIT_S)
         assert "waits" not in ctl(kafka, "schedules run report")
-        await kafka.async_wait_for(lambda: dues, WAIT_S)
+        succeeded_ms = await kafka.async_wait_for(lambda: listed(kafka)["report"]["succeeded_ms"], WAIT_S)
+        assert succeeded_ms >= 1000 * dues[0].timestamp() and "LAST SUCCESS" in ctl(kafka, "schedules")
         assert "still runs" in ctl(kafka, "schedules remove report --yes", code=1)
+
+
+async def test_a_tick_without_a_success_is_overdue_until_a_run_succeeds(kafka):
+    async with chronik.running(chronik.every("0 0 29 2 *", name="report")(lambda due: None)):
+        await kafka.async_wait_for(lambda: kafka.records("schedule.report"), WAIT_S)
+        await kafka.async_wait_for(lambda: listed(kafka).get("report", {}).get("status") == "ok", WAIT_S)
+        with client_of(kafka) as client:
+            store = Store(client, "schedule.report")
+            look = store.look()
+            assert store.maybe_change(look, replace(look.state, offset=look.end, owed_s=look.now_s - 7200))  # as after a cancelled run
+        assert listed(kafka)["report"]["status"] == "overdue"
+        assert "report: a run should have succeeded by" in ctl(kafka, "schedules")
+        ctl(kafka, "schedules run report")
+        await kafka.async_wait_for(lambda: listed(kafka)["report"]["status"] == "ok", WAIT_S)
 
 
 def test_mistakes_are_named(kafka):

@@ -61,6 +61,37 @@ def test_a_problem_of_the_backup_fires_one_alert(code: str, alert: str, tmp_path
     promtool("test", "rules", tmp_path / "tests.json")
 
 
+@pytest.mark.parametrize(
+    ("success", "deadline", "status", "summary"),
+    [
+        ("0+60x70", "600+60x70", 0, None),
+        ("60x70", "259200x70", 0, None),
+        ("60x70", "600x70", 0, "its last success was at 1970-01-01 00:01:00 +0000 UTC"),
+        ("0x70", "600x70", 4, "no success is known"),
+        ("0x70", "86400x70", 0, None),
+        ("60x30 1860x40", "600x30 86400x40", 0, None),
+        ("60x70", "600x70", -2, None),
+    ],
+    ids=["frequent", "weekend", "failing", "never, and stopped", "new", "recovered", "paused"],
+)
+def test_a_schedule_without_a_success_by_its_deadline_fires_an_alert(success, deadline, status, summary, tmp_path):
+    values = {
+        "chronik_schedule_last_success_timestamp_seconds": success,
+        "chronik_schedule_deadline_timestamp_seconds": deadline,
+        "chronik_consumer_status": f"{status}x70",
+    }
+    labels = {"group": "schedule.report", "severity": "warning"}
+    annotations = {"summary": f"schedule.report is overdue; {summary}", "runbook": "docs/guides/schedules.md"}
+    alerts = [{"exp_labels": labels, "exp_annotations": annotations}] if summary else []
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": f'{name}{{group="schedule.report",instance="a"}}', "values": text} for name, text in values.items()],
+        "alert_rule_test": [{"alertname": "ChronikScheduleOverdue", "eval_time": "60m", "exp_alerts": alerts}],
+    }
+    (tmp_path / "tests.json").write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": [test]}))
+    promtool("test", "rules", tmp_path / "tests.json")
+
+
 def test_prometheus_accepts_configuration_and_rules() -> None:
     promtool("check", "config", DEPLOY / "prometheus" / "prometheus.yml")
 

@@ -16,7 +16,7 @@ from broker.node.health.health import Health
 from broker.node.health.mirrors import mirror_families
 from broker.node.health.neighbours import Follower
 from broker.node.health.problems import DEGRADED, UNHEALTHY, status_of
-from broker.node.health.share_metrics import runnable_metric, share_metrics, waiting_metrics
+from broker.node.health.share_metrics import runnable_metric, schedule_metrics, share_metrics, waiting_metrics
 from broker.node.parts.base import NodeBase
 from broker.node.parts.consumer_lag import ConsumerLag
 from broker.node.parts.progress import Progress
@@ -193,6 +193,7 @@ def _consumers(watch: ConsumerLag) -> Iterator[Family]:
     yield Family("chronik_consumer_status", GAUGE, help_text, tuple(status))
     yield from waiting_metrics(watch.groups.values())
     yield runnable_metric(watch.runnable)
+    yield from schedule_metrics(watch.schedules)
     yield _by_type_and_state("chronik_groups", "Groups that this node coordinates.", watch.group_counts)
     yield _by_type_and_state("chronik_group_members", "Members of the groups that this node coordinates.", watch.member_counts)
 

@@ -9,6 +9,7 @@ from broker.metrics import COUNTER, GAUGE, Family, Sample, gauge
 from broker.node.parts.consumer_lag import GroupLag
 from broker.shares.service import ShareService
 from chronik._jobs.obstacles import CHOSEN_OBSTACLES
+from chronik._jobs.schedules import State
 
 EVENTS = (
     "delivered",
@@ -58,6 +59,14 @@ def runnable_metric(by_group: Mapping[str, Mapping[str, int]]) -> Family:
     """Of the groups that this node coordinates, from the counts of their topics."""
     samples = tuple(Sample({"group": group, "topic": topic}, count) for group, topics in by_group.items() for topic, count in topics.items())
     return Family("chronik_share_runnable_records", GAUGE, "Jobs that are with a member, or that a further one could begin. Scale by it.", samples)
+
+
+def schedule_metrics(states: Mapping[str, State]) -> Iterator[Family]:
+    """Report the schedules that this node coordinates, also those that no process runs."""
+    samples = tuple(Sample({"group": group}, state.succeeded_s) for group, state in states.items())
+    yield Family("chronik_schedule_last_success_timestamp_seconds", GAUGE, "When a run of a schedule has last succeeded, 0 never.", samples)
+    samples = tuple(Sample({"group": group}, state.deadline_s) for group, state in states.items())
+    yield Family("chronik_schedule_deadline_timestamp_seconds", GAUGE, "When a schedule is overdue, unless a run succeeds before.", samples)
 
 
 def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:

@@ -28,12 +28,13 @@ from broker.shares.base.topics import takes_letters
 from broker.shares.delivery.counts import JobCounts
 from broker.shares.reports.position import Position
 from broker.shares.reports.runnable import runnable_jobs
-from broker.shares.reports.status import status_of
+from broker.shares.reports.status import is_topic_of_schedule, status_of
 from broker.shares.reports.trend import Point, Trend
 from broker.shares.reports.unread import topics_by_named_group, topics_of, with_unread
 from broker.shares.service import ShareService
 from chronik._jobs.dead_letters import PROGRESS_SUFFIX
 from chronik._jobs.obstacles import Obstacle
+from chronik._jobs.schedules import State, notices_of
 from chronik._kafka.errors import KafkaError
 from raft.api import Clock
 from wal.entry import GroupId
@@ -135,6 +136,8 @@ class ConsumerLag:
         self.groups: Mapping[str, GroupLag] = {}
         self.runnable: dict[str, Mapping[str, int]] = {}
         """This has `runnable_jobs` by share group and topic."""
+        self.schedules: Mapping[str, State] = {}
+        """This has the state of each schedule, by its group."""
         self.group_counts: Counter[tuple[str, str]] = Counter()
         self.member_counts: Counter[tuple[str, str]] = Counter()
 
@@ -181,7 +184,9 @@ class ConsumerLag:
         groups |= {one.group_id: one for machine in machines for one in machine.managed.groups.values() if isinstance(one, ShareGroup)}
         self._trends = {name: self._trends.get(name) or Trend() for name in groups}
         self.runnable = {name: jobs for name, jobs in self.runnable.items() if name in groups}
-        return {name: await self._share_group(shares, name, group, topics_of(group, named.get(name, ()))) for name, group in groups.items()}
+        lags = {name: await self._share_group(shares, name, group, topics_of(group, named.get(name, ()))) for name, group in groups.items()}
+        self.schedules = shares.schedules.keep_only(groups)
+        return lags
 
     async def _share_group(self, shares: ShareService, name: str, group: ShareGroup | None, topics: Sequence[TopicImage]) -> GroupLag:
         """Its lag is the number of unfinished records. Status and age leave out those that are delayed on purpose."""
@@ -214,7 +219,11 @@ class ConsumerLag:
         summary = _summary(name, "Empty" if group is None else group.state_name(), worst, partitions)
         reasons = tuple(Waiting(*key, records, *oldest.get(key, (-1, -1))) for key, records in sorted(waiting.items()))
         summary = await self._with_letters(shares, msgspec.structs.replace(summary, waiting=reasons, paused_topics=paused))
-        return self._with_failures(summary, {(topic.name, index): positions[one] for one, (topic, index) in places.items()})
+        by_place = {(topic.name, index): positions[one] for one, (topic, index) in places.items()}
+        for topic in topics:
+            if is_topic_of_schedule(topic, name):
+                summary = _with_notices(summary, await shares.schedules.refresh(topic, by_place[name, 0].end_offset), group)
+        return self._with_failures(summary, by_place)
 
     async def _with_letters(self, shares: ShareService, lag: GroupLag) -> GroupLag:
         """While they cannot be counted, the last count stands, and the group is not ok."""
@@ -300,6 +309,14 @@ class ConsumerLag:
         status = LagStatus.OK if self._is_bookkeeping(one.group, one.topic) else history.status(now_ms)
         lag_ms = 0 if not lag else max(0, wall_ms - time_ms) if time_ms >= 0 else None
         return status, PartitionLag(one.topic, one.partition, value.offset, end_offset, lag, lag_ms, status.name.lower())
+
+
+def _with_notices(lag: GroupLag, state: State | None, group: ShareGroup | None) -> GroupLag:
+    """Add the notices of a schedule to the problems of its group."""
+    if state is None or group is None:
+        return lag
+    problems = (GroupProblem(*notice, topic=lag.group) for notice in notices_of(state, group.members))
+    return msgspec.structs.replace(lag, problems=(*lag.problems, *problems))
 
 
 def _summary(group: str, state: str, status: LagStatus, partitions: Sequence[PartitionLag]) -> GroupLag:

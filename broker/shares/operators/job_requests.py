@@ -111,7 +111,8 @@ class JobRequests:
         finished = None
         if not query.spans_max and is_finalized(context.image(), RELEASE_0_7):
             finished = 0 if queue is None else scan.finished(partition.log_start_offset)
-        answer = JobAnswer(partition.topic_id, wall_ms, settings.read_committed, scan.next_offset, spans, counts, holders, finished=finished)
+        answer = JobAnswer(partition.topic_id, wall_ms, settings.read_committed, scan.next_offset, spans, counts, holders)
+        answer = msgspec.structs.replace(answer, finished=finished, is_in_backoff=scan.is_in_backoff())
         if queue is None or not query.failed:
             return answer
         failed = [self._with_traceback(queue, one) for one in ledger.failures.ended(wall_ms)]

@@ -15,6 +15,7 @@ from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.runs import Run, Section
 from broker.shares.state.ledger import Ledger
 from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, Soonest, exception_of, is_named
+from chronik._kafka.sharing import Ending
 
 SECTIONS_MAX = 40
 """An answer may go through the runs of so many pages."""
@@ -81,6 +82,12 @@ class JobScan:
             runs = () if is_covered else ledger.waiting.between(section.first, section.stop)
             unfinished += section.tally.total() if is_covered else sum(_shared(run, first, stop) for run in runs)
         return max(self._kept.count(first, stop) - unfinished, 0)
+
+    def is_in_backoff(self) -> bool:
+        """Return whether the query is for one job, which waits because it has failed."""
+        query = self._query
+        run = self._ledger.waiting.find(query.first) if query.stop == query.first + 1 else None
+        return run is not None and run.deliveries > 0 and run.ending in (Ending.NONE, Ending.CRASHED)
 
     def _sections(self) -> Iterator[Section]:
         return self._ledger.waiting.sections(self._query.first, self.next_offset, self._wall_ms)

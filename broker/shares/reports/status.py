@@ -34,7 +34,7 @@ def status_of(position: Position, group: ShareGroup | None, topic: TopicImage, i
     waiting = work - (jobs.locked if jobs else 0)
     if is_paused:
         return PartitionStatus(LagStatus.PAUSED, Obstacle.PAUSED, waiting) if waiting > 0 else PartitionStatus(LagStatus.PAUSED)
-    is_schedule = group is not None and group.group_id == topic.name and topic.name.startswith(SCHEDULE_PREFIX)
+    is_schedule = group is not None and is_topic_of_schedule(topic, group.group_id)
     needs_readers = work > 0 or is_schedule  # only its members add the jobs of a schedule
     if needs_readers and not _has_readers(position, group, topic):
         return PartitionStatus(LagStatus.STOPPED, _why_no_readers(group, topic), work)
@@ -52,6 +52,10 @@ def status_of(position: Position, group: ShareGroup | None, topic: TopicImage, i
     if jobs and jobs.behind_key and position.key_obstacle:
         return PartitionStatus(LagStatus.OK, position.key_obstacle, jobs.behind_key)
     return PartitionStatus(LagStatus.OK)
+
+
+def is_topic_of_schedule(topic: TopicImage, group: str) -> bool:
+    return group == topic.name and group.startswith(SCHEDULE_PREFIX)
 
 
 def _has_readers(position: Position, group: ShareGroup | None, topic: TopicImage) -> bool:

@@ -10,12 +10,13 @@ from chronik._jobs.client.pausing import paused_topics
 from chronik._jobs.client.provisioning import find_topic
 from chronik._jobs.client.record_states import state_in
 from chronik._jobs.client.unfinished import Place, Selection
+from chronik._jobs.schedules import State, notices_of
 from chronik._kafka.client.administration import groups, topics
-from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, ClientError, ignoring
-from chronik._topics.schedules.states import State, with_manual_run
-from chronik._topics.schedules.store import PREFIX, Look, Store
+from chronik._topics.rollouts import members_of
+from chronik._topics.schedules.states import with_manual_run
+from chronik._topics.schedules.store import PREFIX, TRIES, Look, Store
 
 LATE_S = 10
 """A tick is late if its run has not begun after this time."""
@@ -57,11 +58,15 @@ def _facts(client: Client, queue: str, observer: Client) -> Row:
     open_letters = letters.counts().total()
     if letters.hidden_topics:
         return {"status": "unknown", "problem": f"you may not read its dead letters in {letters.topic}"}
+    members = members_of(client, queue)
     row = {
         "rule": state.rule,
         "next_ms": 1000 * state.next_s,
         "last": _last_run(client, queue, state),
-        "processes": _count_members(client, queue),
+        "succeeded_ms": 1000 * state.succeeded_s or None,
+        "deadline_ms": 1000 * state.deadline_s,
+        "notices": [notice._asdict() for notice in notices_of(state, members)],
+        "processes": len(members),
         "open_letters": open_letters,
     }
     return row | {"status": "paused" if paused_topics(observer, queue) else _status(row, state, look)}
@@ -76,37 +81,37 @@ def _last_run(client: Client, queue: str, state: State) -> Row | None:
     return {"due_ms": 1000 * run.due_s, "is_manual": run.is_manual, "state": found["state"], "exception": exception}
 
 
-def _count_members(client: Client, queue: str) -> int:
-    return len((describe_members(client, queue) or {}).get("members", ()))
-
-
 def _status(row: Row, state: State, look: Look) -> str:
     """A killed process stays a member for a while, so a missing run counts, too."""
     last = row["last"] or {}
     if not row["processes"]:
         return "stopped"
-    if row["open_letters"] or last.get("exception"):
+    if row["open_letters"] or last.get("exception") or row["notices"]:
         return "failing"
     is_waiting = last.get("state") in ("waiting", "unread")
     owed_since_s = last["due_ms"] // 1000 if is_waiting else state.next_s
-    return "late" if look.now_s - owed_since_s >= LATE_S else "ok"
+    if look.now_s - owed_since_s >= LATE_S:
+        return "late"
+    return "overdue" if look.now_s > state.deadline_s else "ok"
 
 
 def run_now(client: Client, name: str) -> None:
     """Add a run with the present time. The next tick stays as it is. Raises ScheduleError."""
     store = Store(client, PREFIX + name)
-    look = store.look()
-    if look.state is None:
-        raise ScheduleError("not_found", f"no process has set the rule of schedule {name}", "start one with `chronik run`")
-    if look.is_busy:
-        raise ScheduleError("stale", "the last run is not finished", f"wait for it, or act on it as a job of group {PREFIX}{name}")
-    if not store.maybe_change(look, with_manual_run(look.state, look.end, look.now_s)):
-        raise ScheduleError("stale", "the schedule has just changed, so no run was started", "look at its last run, and try again")
+    for _ in range(TRIES):
+        look = store.look()
+        if look.state is None:
+            raise ScheduleError("not_found", f"no process has set the rule of schedule {name}", "start one with `chronik run`")
+        if look.is_busy:
+            raise ScheduleError("stale", "the last run is not finished", f"wait for it, or act on it as a job of group {PREFIX}{name}")
+        if store.maybe_change(look, with_manual_run(look.state, look.end, look.now_s)):
+            return
+    raise ScheduleError("stale", "the schedule keeps changing, so no run was started", "look at its last run, and try again")
 
 
 def check_stopped(client: Client, name: str) -> None:
     """Raises ScheduleError if a process runs the schedule."""
-    if _count_members(client, PREFIX + name):
+    if members_of(client, PREFIX + name):
         raise ScheduleError("stale", f"a process still runs schedule {name}", "remove it from the code first; a killed process counts for a minute")
 
 

@@ -70,6 +70,13 @@ def _service_of(member: str) -> _Service | None:
     return None if found is None else _Service(found[1], found[2])
 
 
+def _marks_of(one: _Service, other: _Service) -> tuple[str, ...]:
+    """Return the parts of their members' names by which two services differ. That of a project lasts through its rollouts."""
+    if one.project and other.project:
+        return f"#{one.project}.", f"#{other.project}."
+    return f"#{one.project or ''}.{one.code}:", f"#{other.project or ''}.{other.code}:"
+
+
 class ClashWatch:
     """Warns when another service has a schedule, too. `member` is the name of this process in its group."""
 
@@ -80,12 +87,15 @@ class ClashWatch:
         """It has the other services and versions of the last check."""
         self._warnings = WarnOnce()
 
-    def check(self, members: list[str], now_s: float) -> None:
+    def check(self, members: list[str], now_s: float) -> tuple[str, ...]:
+        """Return the marks of this service and of one other, for `State.rivals`. Without a clash, there are none."""
         services = {_service_of(member): member for member in sorted(members)}
         others = {service: member for service, member in services.items() if service is not None and service != self._own}
         self._first_seen_s = {service: self._first_seen_s.get(service, now_s) for service in others}
-        problems = (self._problem(service, member, now_s) for service, member in others.items())
-        self._warnings.report(*filter(None, problems))
+        problems = {service: self._problem(service, member, now_s) for service, member in others.items()}
+        self._warnings.report(*filter(None, problems.values()))
+        rival = next((service for service, problem in problems.items() if problem), None)
+        return () if rival is None or self._own is None else _marks_of(self._own, rival)
 
     def _problem(self, other: _Service, member: str, now_s: float) -> str | None:
         if self._own is None:

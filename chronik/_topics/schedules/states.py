@@ -1,56 +1,19 @@
-"""The state of a schedule, and its changes. Pure; times are whole seconds since 1970.
-
-Each record of a schedule's topic has a whole state. It is valid only at the offset that the state names, which is the end of the topic as its
-writer has seen it. So of all processes that change one state, exactly one succeeds, however late the records of the others arrive.
-"""
+"""The changes of a schedule's state, which `chronik/_jobs/schedules.py` defines. Pure; times are whole seconds since 1970."""
 
 from __future__ import annotations
 
-import msgspec
+from itertools import pairwise
+from math import ceil
 
-from chronik._kafka.records.reader import Record
+from msgspec.structs import replace
+
+from chronik._jobs.schedules import GRACE_S, Run, State
 from chronik._topics.schedules.rules import Rule
 
-HEADER = "chronik.schedule"
 CLOCK_SKEW_S = 60
 """Clocks may differ by so much without being wrong."""
-
-
-class Run(msgspec.Struct, frozen=True):
-    """One job of a schedule. `offset`: of its record. `is_manual`: an operator has started it, and it is no tick."""
-
-    offset: int
-    due_s: int
-    is_manual: bool = False
-
-
-class State(msgspec.Struct, frozen=True):
-    """A schedule as its record at `offset` leaves it.
-
-    `rule`: the text of the rule in effect. `next_s`: its first tick that has no run. `ticked_s`: the last tick that has one, under any rule.
-    `run`: the newest. It is added only when the one before is finished.
-    """
-
-    offset: int
-    rule: str
-    next_s: int
-    ticked_s: int = 0
-    run: Run | None = None
-    is_ahead: bool = False
-    """A test has moved it ahead of the clock."""
-
-    @property
-    def is_run(self) -> bool:
-        """Whether its record is a job. Otherwise it only sets the rule."""
-        return self.run is not None and self.run.offset == self.offset
-
-
-def state_of(record: Record) -> State | None:
-    """Return the state that a record claims, valid or not. None for a record that no schedule has written."""
-    try:
-        return msgspec.json.decode(dict(record.headers).get(HEADER) or b"", type=State)
-    except msgspec.DecodeError:
-        return None
+GRACE_S_MIN = 60
+GRACE_S_MAX = 366 * 86_400
 
 
 def with_rule(state: State | None, offset: int, rule: Rule, now_s: int) -> State:
@@ -58,17 +21,17 @@ def with_rule(state: State | None, offset: int, rule: Rule, now_s: int) -> State
     if state is None:
         return State(offset, rule.text, rule.after(now_s))
     settled_s = max(state.ticked_s, min(now_s, state.next_s - 1))
-    return State(offset, rule.text, rule.after(settled_s), state.ticked_s, state.run, state.is_ahead)
+    return replace(state, offset=offset, rule=rule.text, next_s=rule.after(settled_s))
 
 
 def with_tick(state: State, offset: int, rule: Rule, now_s: int) -> State:
     """Of all ticks that are due, only the newest gets a run. If none is, the next gets it early."""
     due_s = rule.newest(state.next_s, now_s)
-    return State(offset, rule.text, rule.after(due_s), due_s, Run(offset, due_s))
+    return replace(state, offset=offset, next_s=rule.after(due_s), ticked_s=due_s, run=Run(offset, due_s), is_ahead=False, owed_s=state.expected_s)
 
 
 def without_ticks_until(state: State, offset: int, rule: Rule, until_s: int) -> State:
-    return State(offset, rule.text, rule.after(until_s), state.ticked_s, state.run)
+    return replace(state, offset=offset, next_s=rule.after(until_s), is_ahead=False)
 
 
 def is_out_of_reach(state: State, rule: Rule, now_s: int) -> bool:
@@ -82,9 +45,34 @@ def is_out_of_reach(state: State, rule: Rule, now_s: int) -> bool:
 
 
 def within_reach(state: State, offset: int, rule: Rule, now_s: int) -> State:
-    """It forgets a tick in the future, which would put the next rule out of reach, too."""
-    return State(offset, rule.text, rule.after(now_s), min(state.ticked_s, now_s), state.run)
+    """It forgets the times in the future. A tick there would put the next rule out of reach, too, and a success would hide failures."""
+    return replace(
+        state,
+        offset=offset,
+        next_s=rule.after(now_s),
+        ticked_s=min(state.ticked_s, now_s),
+        succeeded_s=min(state.succeeded_s, now_s),
+        owed_s=min(state.owed_s, now_s),
+        is_out_of_reach=False,
+    )
 
 
 def with_manual_run(state: State, offset: int, now_s: int) -> State:
-    return State(offset, state.rule, state.next_s, state.ticked_s, Run(offset, now_s, is_manual=True), state.is_ahead)
+    return replace(state, offset=offset, run=Run(offset, now_s, is_manual=True))
+
+
+def with_success(state: State, ended_s: int, now_s: int) -> State:
+    """Return the state, at the same offset, after a call has returned at `ended_s`. Another process may have ticked or succeeded since."""
+    if ended_s < state.succeeded_s <= now_s:
+        return state
+    has_ticked_since = ended_s < state.ticked_s <= now_s
+    return replace(state, succeeded_s=ended_s, owed_s=state.ticked_s if has_ticked_since else 0)
+
+
+def grace_of(rule: Rule, timeout_s: float | None, now_s: int) -> int:
+    """Return how long a tick may take to succeed: one period, between a minute and an hour, or a timeout that is longer."""
+    ticks_s = [rule.after(now_s)]
+    for _ in range(2):  # one of two gaps can be a night
+        ticks_s.append(rule.after(ticks_s[-1]))
+    period_s = min(later - earlier for earlier, later in pairwise(ticks_s))
+    return max(min(period_s, GRACE_S), GRACE_S_MIN, ceil(min(timeout_s or 0, GRACE_S_MAX)))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from datetime import timedelta
 from typing import NamedTuple
 
@@ -10,8 +10,9 @@ import msgspec
 
 from chronik._clock import monotonic
 from chronik._jobs.client.provisioning import request_topics, topic_key
-from chronik._jobs.client.requests import ask
-from chronik._jobs.queries import JobQuery, JobState
+from chronik._jobs.client.requests import Targets, ask, send_action
+from chronik._jobs.queries import JobAction, JobQuery, JobState
+from chronik._jobs.schedules import HEADER, Run, State, newest_state
 from chronik._jobs.settings import RETENTION_PAUSE, SCHEDULE_PREFIX, TOPIC_GROUP
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
@@ -25,7 +26,7 @@ from chronik._kafka.committed import committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from chronik._topics.schedules.states import CLOCK_SKEW_S, HEADER, State, state_of
+from chronik._topics.schedules.states import CLOCK_SKEW_S
 from chronik._topics.times import EPOCH
 
 PREFIX = SCHEDULE_PREFIX
@@ -37,6 +38,8 @@ TOPIC_SETTINGS = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.b
 SEARCHED_RECORDS = (1, 16, 10_000)
 """The steps of the search for the state. Each process can have left an invalid record after it."""
 FIRST_LOOK_RECORDS = 4
+TRIES = 3
+"""A change without turns is tried so often, because a process can store a success at the same moment."""
 _UNFINISHED = frozenset(JobState) - {JobState.DYING}
 
 
@@ -49,6 +52,10 @@ class Look(NamedTuple):
     now_ms: int
     is_busy: bool
     leader: int
+    due_ms: int = 0
+    """Its unfinished run waits until this time. It is 0 for one that does not wait."""
+    is_backoff: bool = False
+    """The run waits because it has failed."""
 
     @property
     def now_s(self) -> int:
@@ -112,7 +119,7 @@ def _last_states(client: Client, ends: dict[str, tuple[bytes, int]]) -> dict[str
         _, end = ends[name]
         next_offset, records = committed_records(found, offsets[name, number])
         if next_offset == end and not found.error_code:
-            states[name] = _state_in(list(records))
+            states[name] = newest_state(list(records))
     return states
 
 
@@ -149,7 +156,12 @@ class Store:
         offset = end if state is None or state.run is None else state.run.offset
         answer = ask(self._client, self._topic, JobQuery(self._topic, 0, offset, offset + 1, _UNFINISHED))
         is_busy = offset < end and bool(answer.spans)
-        return Look(state, reader.topic_id, end, answer.wall_ms, is_busy, self._client.retry(self._leader))
+        due_ms = answer.spans[0].due_ms if is_busy else 0
+        return Look(state, reader.topic_id, end, answer.wall_ms, is_busy, self._client.retry(self._leader), due_ms, answer.is_in_backoff)
+
+    def end_wait(self, look: Look, run: Run) -> None:
+        """Make a run due that waits for its next attempt."""
+        send_action(self._client, self._topic, JobAction.RUN_NOW, [Targets(self._topic, look.topic_id, 0, [range(run.offset, run.offset + 1)])])
 
     def _leader(self) -> int:
         (leader,) = self._client.leaders([(self._topic, 0)])
@@ -185,16 +197,7 @@ class Store:
 
 def _newest_state(reader: Reader) -> State | None:
     for count in SEARCHED_RECORDS:
-        state = _state_in([record for _, record in reader.last(count)])
+        state = newest_state([record for _, record in reader.last(count)])
         if state is not None:
-            return state
-    return None
-
-
-def _state_in(records: Sequence[Record]) -> State | None:
-    """Return the newest valid state."""
-    for record in reversed(records):
-        state = state_of(record)
-        if state is not None and state.offset == record.offset:
             return state
     return None

@@ -101,7 +101,7 @@ class Ticker:
         for leader in [leader for leader, one in self._surveys.items() if one.result.done()]:
             self._end_survey(self._surveys.pop(leader))
         for entry in entries:
-            if entry.due_s <= now_s:
+            if entry.due_s <= now_s or entry.schedule.has_news:
                 self._maybe_begin_turn(entry)
         if now_s >= self._survey_at_s:
             self._begin_surveys(entries, now_s)
@@ -174,6 +174,9 @@ class _Tickers:
     def stop(self, schedule: Schedule) -> None:
         """Does not wait, because a request can hang. Nothing is written after that request."""
         schedule.is_stopped = True
+        self.wake()
+
+    def wake(self) -> None:
         with self._lock:
             for ticker in self._running.values():
                 ticker.wake.set()

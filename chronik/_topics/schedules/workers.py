@@ -9,7 +9,9 @@ from datetime import datetime
 from chronik._jobs.client.attempts import attempts_mark
 from chronik._jobs.client.labels import member_name
 from chronik._jobs.dead_letters import RESENT_FOR
+from chronik._jobs.schedules import state_of
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.handlers import Handler
@@ -18,12 +20,11 @@ from chronik._topics.rollouts import rule_mark
 from chronik._topics.schedules.declaring import rules
 from chronik._topics.schedules.schedule import SOON_S, Schedule
 from chronik._topics.schedules.services import service_mark
-from chronik._topics.schedules.states import state_of
 from chronik._topics.schedules.store import PREFIX, Look, create_topic, first_looks, skip_runs_of_deleted_group
 from chronik._topics.schedules.ticker import tickers
 from chronik._topics.setup_clients import SetupClients
 from chronik._topics.threads import Threads
-from chronik._topics.worker import REQUEST_S, Worker, WorkerState
+from chronik._topics.worker import REQUEST_S, Worker, WorkerState, on_own_thread
 
 
 def worker_for(handler: Handler) -> Worker:
@@ -62,7 +63,7 @@ class TickingWorker(ScheduleWorker):
         super().__init__(handler)
         rule = rules[handler]
         self.member = member_name(handler.name[:70] + attempts_mark(handler.group.attempts) + rule_mark(rule.text) + service_mark(handler.function))
-        self._schedule = Schedule(handler.topic, rule, self.member)
+        self._schedule = Schedule(handler.topic, rule, self.member, handler.timeout_s, handler.backoff_s_max)
         self.parts.append(self._schedule)
         self._first_look: Look | None = None
 
@@ -95,6 +96,20 @@ class TickingWorker(ScheduleWorker):
     def stop_taking(self) -> None:
         tickers.get().stop(self._schedule)
         super().stop_taking()
+
+    async def stop(self) -> None:
+        await super().stop()
+        if self._schedule.has_unstored_success:
+            await on_own_thread(self._store_last_success)
+
+    def _store_last_success(self) -> None:
+        with self.link.client(REQUEST_S) as client:
+            self._schedule.store_last_success(client)
+
+    def accept(self, consumer: ShareConsumer, job: Job) -> None:
+        super().accept(consumer, job)
+        self._schedule.note_success()
+        tickers.get().wake()
 
     async def is_run(self, job: Job) -> bool:
         """A group that was reset gets the old runs again. All but the newest are known to be finished."""

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from msgspec.structs import replace
 
 from chronik._topics.schedules.states import with_manual_run
-from chronik._topics.schedules.store import KEY, Store
+from chronik._topics.schedules.store import KEY, TRIES, Store
 from tests.integration.queue_operations import checks
 
 SCHEDULE = "schedule.report"
@@ -54,8 +54,8 @@ class Schedule:
     def _add_run(self, due_s, new_state):
         assert not self.is_unfinished
         with self._store() as store:
-            look = store.look()
-            assert store.maybe_change(look, new_state(look))
+            looks = (store.look() for _ in range(TRIES))  # a worker may just be storing the last success
+            assert any(store.maybe_change(look, new_state(look)) for look in looks)
         self._site.commands.append(f"(add run-{due_s})")
         self.newest = due_s
         self.is_unfinished = True

@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from chronik._jobs.schedules import rival_processes
 from chronik._topics.schedules.services import ROLLOUT_S, ClashWatch, service_mark
 
 OLD_MEMBER = "host:9:tasks.cleanup@ec4e50fd:0123456789ab"
@@ -35,7 +36,9 @@ def test_a_project_tells_at_once_and_other_code_after_an_hour(tmp_path, caplog, 
     members = [member(tmp_path / "here", own, "pass"), member(tmp_path / "there", other, body), OLD_MEMBER]
     watch = ClashWatch("tasks.cleanup", members[0])
     for now_s, count in zip((0, ROLLOUT_S - 1, ROLLOUT_S), warnings, strict=True):
-        watch.check(members, now_s)
+        rivals = watch.check(members, now_s)
+        assert rival_processes(rivals, members) == (["here:1", "there:1"] if count else [])
+        assert rival_processes(rivals, [members[0], OLD_MEMBER]) == []
         assert caplog.text.count("in the process there:1") == len(caplog.records) == count
 
 

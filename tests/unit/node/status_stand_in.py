@@ -24,6 +24,7 @@ from broker.settings import broker_settings
 from broker.settings.live import LiveSettings
 from broker.shares.delivery.counts import JobCounts
 from broker.shares.retention.held import Held
+from chronik._jobs.schedules import State
 from raft.api import ReplicaStatus
 from raft.core.core import Role
 from raft.core.membership import Membership
@@ -137,6 +138,7 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     jobs = (PartitionLag("jobs", 0, 0, 5, 5, 0, "stopped", JobCounts(due=2, delayed=3)),)
     watch.groups["mail"] = GroupLag("mail", "Empty", "stopped", 5, 0, jobs, (Waiting("jobs", "no_members", 2),))
     watch.runnable = {"workers": {"orders": 1}}
+    watch.schedules = {"schedule.report": State(3, "every 1 d", 1_700_006_400, succeeded_s=1_699_920_002)}
     watch.group_counts, watch.member_counts = {("consumer", "Stable"): 1}, {("consumer", "Stable"): 3}
     copying = SimpleNamespace(copies=lambda: [Copy("orders", 4, 3, 200, 900, True)])
     cleaning = SimpleNamespace(topics={"orders": Compacted(3, 1, 800, 1.5, 6_000)})

@@ -19,16 +19,20 @@ type Schedule = {
   rule?: string;
   next_ms?: number;
   last?: Run | null;
+  succeeded_ms?: number | null;
+  deadline_ms?: number;
+  notices?: { code: string; reason: string; action: string }[];
   processes?: number;
   open_letters?: number;
   may_run?: boolean;
   may_remove?: boolean;
 };
 
-function reasonOf({ status, problem, last, open_letters = 0 }: Schedule): string | undefined {
+function reasonOf({ status, problem, last, open_letters = 0, deadline_ms }: Schedule): string | undefined {
   if (status === "stopped") return "no process runs it";
   if (status === "late") return last?.state === "running" ? "the last run still goes on" : "no process has begun its run";
-  if (status === "failing") return last?.exception ?? counted(open_letters, "dead letter");
+  if (status === "failing") return last?.exception ?? (open_letters ? counted(open_letters, "dead letter") : "see the notice above");
+  if (status === "overdue") return `no success by ${second(deadline_ms ?? 0)}`;
   return problem;
 }
 
@@ -96,6 +100,11 @@ const COLUMNS: Column<Schedule>[] = [
     value: (row) => row.last?.due_ms,
     show: ({ last }) => (last ? <Time timeMs={last.due_ms} note={`, ${last.is_manual ? "manual, " : ""}${last.state}`} /> : "–"),
   },
+  {
+    title: "Last success",
+    value: (row) => row.succeeded_ms ?? undefined,
+    show: ({ succeeded_ms }) => (succeeded_ms ? <Time timeMs={succeeded_ms} /> : "–"),
+  },
   { title: "Next run", value: (row) => row.next_ms, show: ({ next_ms }) => (next_ms ? <Time timeMs={next_ms} /> : "–") },
   minor(numbers("Processes", (row) => row.processes)),
   { title: "", show: (row) => <Actions row={row} /> },
@@ -112,6 +121,13 @@ export function Schedules() {
               <Notice tone="warn" title={`The schedules of node ${silent.join(", ")} are missing`}>
                 They appear when another node has taken over.
               </Notice>
+            )}
+            {schedules.flatMap(({ name, notices = [] }) =>
+              notices.map(({ code, reason, action }) => (
+                <Notice key={name + code} tone="bad" title={`Schedule ${name}: ${reason}`}>
+                  Next step: {action}
+                </Notice>
+              )),
             )}
             <Card>
               <Table
