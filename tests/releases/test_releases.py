@@ -4,6 +4,7 @@ import json
 import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import find_spec
+from itertools import pairwise
 from operator import itemgetter
 from pathlib import Path
 from unittest.mock import patch
@@ -247,7 +248,7 @@ def check_limits(cluster, warehouse):
 
 
 def check_schedules(cluster, warehouse):
-    """An unfinished run is repeated, and a finished one is not. A state that is no run would set the rule anew."""
+    """An unfinished run is repeated, and a finished one is not. A state that is neither a run nor a success would set the rule anew."""
     recorded = json.loads((warehouse.folder / "schedules.json").read_text())
     repeated, late, *_ = warehouse.step("handle", "count_stock", "2")
     assert repeated == recorded["stock"][-1]["run"]["due_s"] < late
@@ -255,7 +256,10 @@ def check_schedules(cluster, warehouse):
     for name, before in recorded.items():
         states = additions_0_6.schedule_states(cluster, name)
         assert states[: len(before)] == before
-        assert {(one["rule"], one["run"]["offset"] == one["offset"]) for one in states[len(before) :]} == {(before[-1]["rule"], True)}
+        for earlier, state in pairwise(states[len(before) - 1 :]):
+            is_run = state["run"]["offset"] == state["offset"]
+            is_success = state["succeeded_s"] > 0 and state["next_s"] == earlier["next_s"]
+            assert state["rule"] == earlier["rule"] and (is_run or is_success)
 
 
 def check_kept_records(cluster):
