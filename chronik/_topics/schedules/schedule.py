@@ -115,12 +115,16 @@ class Schedule:
         """Give it a look before its first turn. The runs of a deleted group must have been skipped."""
         self.look = look
         state = look.state
-        if state is None or state.rule != self._rule.text or look.is_busy:
+        if state is None or state.rule != self._rule.text:
             return
         self._successes.remember(state, look)
+        has_succeeded = state.run is not None and not state.is_run and state.succeeded_s >= state.run.due_s
+        if look.is_busy and not has_succeeded:
+            return  # only its own look shows when the run is repeated
         is_within_reach = not state.is_out_of_reach and not is_out_of_reach(state, self._rule, look.now_s)
         if is_within_reach and state.next_s > look.now_s + 2 * FIRST_LOOK_S:
             self._has_set_rule = True
+            self.look = look._replace(is_busy=False)
             self._first_look_s = monotonic()
 
     def take_turn(self, client: Client) -> float:
