@@ -1,4 +1,4 @@
-"""`make test-newcomer`: an ordinary user follows the tutorial outside the checkout, with the newest dependencies and each supported version of Python.
+"""`make test-newcomer`: an ordinary user follows the tutorial outside the checkout, with the newest dependencies and each supported Python.
 
 The git URL has the last commit of this checkout. Only the ports differ from the page, because the usual ones may be taken.
 """
