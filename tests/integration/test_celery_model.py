@@ -119,7 +119,7 @@ class Model:
         (self.shop.folder / "mended").touch()
 
         def resend_and_look():
-            self.shop.act("resend", exception="KeyError")  # the newest letters may not have been listed
+            self.shop.act("resend")  # the newest letters may not have been listed
             return letters <= self.shop.counts("end").keys()
 
         self.shop.wait(resend_and_look)

@@ -63,7 +63,7 @@ class LetterBatch:
         sources: list[tuple[Record, Run]] = []
         size = 0
         for record, run in self._records():
-            letter = self._letter(record, run, self._reasons.get(record.offset), self._copies)
+            letter = self._letter(record, run, self._reason(record, run), self._copies)
             size += _size(letter)
             if letters and (size > self._room_bytes or len(letters) == LETTERS_MAX):
                 self.stop = record.offset
@@ -72,6 +72,11 @@ class LetterBatch:
             sources.append((record, run))
         self.count = len(letters)
         self.batch = self._fitted(*sources[0]) if self.count == 1 else bytes(build_batch(letters))
+
+    def _reason(self, record: Record, run: Run) -> bytes | None:
+        """A new leader has only the stored first line of a rejection's reason."""
+        stored = run.failure.encode() if run.cause == Cause.REJECTED else b""
+        return self._reasons.get(record.offset) or stored or None
 
     def _fitted(self, record: Record, run: Run) -> bytes:
         batch = self._fitting_batch(record, run, self._copies)
@@ -82,7 +87,7 @@ class LetterBatch:
 
     def _fitting_batch(self, record: Record, run: Run, copies: bool) -> bytes | None:
         """Return one letter with as much of its reason as the topic has room for, or None if it does not fit at all."""
-        reason = self._reasons.get(record.offset)
+        reason = self._reason(record, run)
         reasons = (None,) if reason is None else (reason, shortened(reason.decode(), SHORT_REASON_BYTES).encode(), None)
         codecs = (0, _ZSTD) if self._topic.compression_codec < 0 else (self._topic.compression_codec,)
         batches = (build_batch([self._letter(record, run, one, copies)], codec) for one in reasons for codec in codecs)

@@ -110,9 +110,9 @@ class Shop:
         with client_of(self.kafka) as client:
             return {row.record.key.decode(): row.facts.state for row in JobListing(client, self.group, Selection()).page(10_000).rows}
 
-    def act(self, action, task_id=None, exception=None):
+    def act(self, action, task_id=None):
         with client_of(self.kafka) as client:
-            return JobListing(client, self.group, Selection(key=task_id and task_id.encode(), exception=exception)).plan(action).apply(client)
+            return JobListing(client, self.group, Selection(key=task_id and task_id.encode())).plan(action).apply(client)
 
     def wait_until_done(self):
         self.wait(lambda: self.kafka.lag(self.group) == 0)

@@ -52,15 +52,15 @@ def test_a_reason_never_costs_a_letter_its_value(value_bytes, keeps_value, lengt
     assert bench.records("dlq.g")[0].value == (value if keeps_value else None)
 
 
-def test_a_new_leader_writes_the_standard_message():
+def test_a_new_leader_writes_the_first_line_of_the_reason():
     bench = Bench(LETTERS)
     bench.produce()
     member = bench.join()
     member.fetch()
-    assert not member.acknowledge((0, 0, Verdict.REJECT, {"reason": "forgotten"}))
+    assert not member.acknowledge((0, 0, Verdict.REJECT, {"reason": "KeyError: sku\n\nTraceback"}))
     bench.restart()
     bench.create("dlq.g", {TAKES_LETTERS: "true"})
-    assert messages(bench) == [STANDARD]
+    assert messages(bench) == ["KeyError: sku"]
 
 
 def test_a_delay_replaces_the_backoff_and_outlasts_the_leader():
