@@ -107,7 +107,7 @@ class Backoff:
     """Paces the attempts of one loop, and decides when its errors are worth a warning. No I/O; any thread may ask it.
 
     Pauses double from `first_pause_s` to `longest_pause_s`. After the length of an election, they last a second or more. All have jitter.
-    A streak of failures ends with `reset`, or after `gap_s` without a failure.
+    A streak of failures ends with `reset` or `end_streak`, or after `gap_s` without a failure.
     """
 
     def __init__(self, gap_s: float = 120.0, first_pause_s: float = FIRST_PAUSE_S, longest_pause_s: float = QUICK_PAUSE_S) -> None:
@@ -148,6 +148,10 @@ class Backoff:
         self._streak = None
         self._refusals = None
         self._warned_s.clear()
+
+    def end_streak(self) -> None:
+        """Call it when an outage is over. Unlike `reset`, it remembers refusals and warnings."""
+        self._streak = None
 
     def take_warning(self) -> bool:
         """Whether to report the last failure: a refusal at once, any other after an election, and each kind once in `WARN_EVERY_S`."""

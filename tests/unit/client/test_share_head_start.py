@@ -12,6 +12,7 @@ import pytest
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing import pump as share_pump
 from chronik._kafka.client.sharing import session as share_session
+from chronik._kafka.client.sharing.consumer import ERROR_GAP_S
 from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.client.sharing.session import HEAD_START_S
 from chronik._kafka.protocol._generated import share_fetch
@@ -33,16 +34,18 @@ class Scene:
         self.holdings = Holdings()
         self.holdings.prefetch = PREFETCH
         self.holdings.topics = frozenset(["jobs"])
-        connection = SimpleNamespace(is_silent=False, idle_wait_s_max=inf, silence_s=lambda _: 0.0)
-        self._channel = SimpleNamespace(is_ready=True, error=None, responses=deque(), send=self._send, connection=connection)
-        membership = Mock(changes=0, due_s=inf, leaders={SOURCE: SimpleNamespace(node=1)}, readable={SOURCE.topic_id}, replaced=set())
-        monkeypatch.setattr(share_pump, "ShareMembership", lambda *_: membership)
+        self.errors = Backoff(ERROR_GAP_S)
+        self.connection = SimpleNamespace(node=1, is_silent=False, idle_wait_s_max=inf, silence_s=lambda _: 0.0)
+        self._channel = SimpleNamespace(is_ready=True, error=None, responses=deque(), send=self._send, connection=self.connection)
+        leaders = {SOURCE: SimpleNamespace(node=1)}
+        self.membership = Mock(changes=0, due_s=inf, leaders=leaders, readable={SOURCE.topic_id}, replaced=set(), is_failing=False)
+        monkeypatch.setattr(share_pump, "ShareMembership", lambda *_: self.membership)
         for module in (share_pump, share_session):
             monkeypatch.setattr(module, "monotonic", lambda: self.now_s)
         shared = Mock()
         shared.channels.open.return_value = self._channel
         self._pump = share_pump.SharePump(
-            shared, "g", "m", Mock(), self.holdings, nullcontext(), Mock(), Mock(), Mock(), logging.getLogger(), Backoff()
+            shared, "g", "m", Mock(), self.holdings, nullcontext(), Mock(), Mock(), Mock(), logging.getLogger(), self.errors
         )
         self.step()
 

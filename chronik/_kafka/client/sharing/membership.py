@@ -87,6 +87,7 @@ class ShareMembership:
         self._state = _State({}, None)
         self._is_leaving = False
         self._is_cluster_away = False
+        self._has_refresh_failed = False
         self._beat_at_s = inf
         self._incomplete = Backoff()  # while a topic or a leader is missing
         # These belong to the job of `_heartbeats`, while there is one.
@@ -98,6 +99,11 @@ class ShareMembership:
 
     def refresh_leaders(self) -> None:
         self._refresh.ask(self)
+
+    @property
+    def is_failing(self) -> bool:
+        """Its last heartbeat or its last request for the leaders has failed."""
+        return self._has_refresh_failed or self._heartbeats.backoff.error is not None
 
     @property
     def due_s(self) -> float:
@@ -124,8 +130,9 @@ class ShareMembership:
         return Question(self._topics, list(self.leaders))
 
     def on_found(self, question: Question, found: Found) -> None:
-        before = self.changes, self.due_s, set(self.replaced)
+        before = self.changes, self.due_s, set(self.replaced), self.is_failing
         self._is_cluster_away = False
+        self._has_refresh_failed = False
         self._follow_leaders(question, found)
         self._note_state(_State({name: found.metadata.topic_id(name) for name in question.topics}, found.version))
         if found.version is None:
@@ -140,7 +147,7 @@ class ShareMembership:
         else:
             self._incomplete.fail(None, monotonic())
             self._refresh.ask(self, self._incomplete.retry_at_s)
-        if (self.changes, self.due_s, self.replaced) != before:
+        if (self.changes, self.due_s, self.replaced, self.is_failing) != before:
             self._wake()
 
     def _note_state(self, state: _State) -> None:
@@ -180,6 +187,7 @@ class ShareMembership:
 
     def on_not_found(self, error: Exception) -> None:
         self._is_cluster_away = isinstance(error, NoBrokerError)
+        self._has_refresh_failed = True
         self._report(error)
         self.refresh_leaders()
         self._wake()

@@ -12,7 +12,7 @@ from math import inf
 
 from chronik._clock import monotonic
 from chronik._kafka.client.errors import ClientError, RefusedError, UnreachableError
-from chronik._kafka.client.retries import Backoff
+from chronik._kafka.client.retries import Backoff, is_retriable
 from chronik._kafka.client.sharing.channels import DOUBT_S, Channel
 from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.client.sharing.loop import Registration, Shared
@@ -38,6 +38,12 @@ class _Link:
         """The leader has these partitions of interest."""
         self.fetched: frozenset[TopicIdPartition] = frozenset()
         """These of them are subscribed."""
+        self.has_fetched = False
+        """A fetch has succeeded since its last error."""
+
+    @property
+    def is_well(self) -> bool:
+        return self.has_fetched and self.channel is not None and not self.channel.connection.is_silent
 
     @property
     def is_resting(self) -> bool:
@@ -76,6 +82,8 @@ class SharePump:
         self._on_sent = on_sent
         self._log = log
         self._errors = errors
+        self._passing_error: Exception | None = None
+        """It has reported this last, and that can pass without anybody's help. The owner adds errors of its own to `errors`."""
         self._membership = ShareMembership(shared, group, member, prepare, registration.set, self._report)
         self._links: dict[int, _Link] = {}
         self._planned: tuple[int, frozenset[str]] | None = None
@@ -115,6 +123,7 @@ class SharePump:
                 self._fail(link, error)
                 due_s = link.backoff.retry_at_s
             wake_at_s = min(wake_at_s, due_s)
+        self._maybe_end_errors()
         self._is_resting = self._may_rest()
         return min(wake_at_s, self._membership.due_s, inf if self._is_resting else self._renew_at_s)
 
@@ -147,6 +156,8 @@ class SharePump:
                 connection.fail(UnreachableError(f"a leader of group {self._group} has not responded for {SILENCE_S:g} s"))
             elif silence_s > DOUBT_S or connection.is_silent:
                 self._membership.refresh_leaders()
+            if connection.is_silent:  # the timeouts of other requests are too far apart to count as one outage
+                self._report(UnreachableError(f"node {connection.node}, a leader of group {self._group}, does not respond"))
 
     def _plan(self, topics: frozenset[str], now_s: float) -> None:
         """Give each leader of a partition of interest a link."""
@@ -281,6 +292,7 @@ class SharePump:
             has_acknowledged = any(outcome.error is None for outcome in answer.outcomes)
             if answer.jobs or has_fetched or has_acknowledged:
                 link.backoff.reset()
+            link.has_fetched |= has_fetched
             for outcome in answer.outcomes:
                 self._conclude(link, outcome, now_s)
             for problem in answer.problems:
@@ -327,13 +339,23 @@ class SharePump:
 
     def _back_off(self, link: _Link, error: Exception) -> None:
         link.backoff.fail(error, monotonic())
+        link.has_fetched = False
         self._membership.refresh_leaders()
         self._report(error)
 
     def _report(self, error: Exception) -> None:
         self._errors.fail(error, monotonic())
+        self._passing_error = error if is_retriable(error) else None
         level = logging.WARNING if self._errors.take_warning() else logging.DEBUG
         self._log.log(level, "%s%s. Trying again", str(error).rstrip("."), _remedy(error))
+
+    def _maybe_end_errors(self) -> None:
+        """Without this, two changes of a leader that are five seconds apart would count as one outage."""
+        if self._passing_error is None or self._passing_error is not self._errors.error:
+            return
+        are_leaders_well = bool(self._links) and all(link.is_well for link in self._links.values())
+        if are_leaders_well and not self._membership.is_failing:
+            self._errors.end_streak()
 
 
 def _remedy(error: Exception) -> str:
