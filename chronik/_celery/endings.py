@@ -120,7 +120,9 @@ class _Watch:
     def _is_failure(self, info: Any) -> bool:
         """The type is asked, too, because Celery replaces an exception that it cannot pickle."""
         error = _error_of(info)
-        expected = (Retry, Ignore, *self._request.task.throws)
+        throws = self._request.task.throws or ()
+        declared = (throws,) if isinstance(throws, type) else throws  # Celery also takes one class
+        expected = (Retry, Ignore, *declared)
         is_expected_type = isinstance(info.type, type) and issubclass(info.type, expected)
         return not is_expected_type and not isinstance(error, expected)
 

@@ -58,6 +58,18 @@ def test_failed_tasks_are_counted_by_name_and_exception_and_do_not_run_again(kaf
         assert lines[3].endswith("in bad_early")
 
 
+def test_a_failed_task_is_finished_if_its_throws_is_one_class_or_none(kafka, tmp_path):
+    with Shop(kafka, tmp_path) as shop:
+        shop.send("throws.class", "declared", "expected")
+        shop.send("throws.class", "other", "key")
+        shop.send("throws.none", "undeclared", "expected")
+        shop.start("one", "threads", *ALONE)
+        shop.wait(lambda: len(shop.counts("start")) == 3)
+        shop.wait_until_done()
+        assert {one.exception for one in shop.summary().failures} == {"KeyError in throws.class", "PermissionError in throws.none"}
+        assert shop.counts("start").total() == 3
+
+
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_failed_tasks_that_are_kept_have_their_results_after_a_resend(kafka, tmp_path, pool):
     with shop_with_results(kafka, tmp_path) as shop:

@@ -158,6 +158,10 @@ def bad_early(self, name, how):
     return fail_unless_mended(self, name, how)
 
 
+for form, throws in {"class": PermissionError, "none": None}.items():
+    shared_task(name=f"throws.{form}", bind=True, acks_late=True, throws=throws)(fail_unless_mended)
+
+
 @shared_task(name="wait_and_fail", bind=True)
 def wait_and_fail(self, name, until):
     note("start", name, self)
