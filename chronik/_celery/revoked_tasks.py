@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Iterator, Set
 from typing import Any
 
+from celery import signals
 from celery.worker import state
 
 from chronik._celery import dead_tasks, log
@@ -44,6 +45,8 @@ class RevokedTasks:
         self._settings = channel.link.settings
         self._searched: Set[str] = frozenset()
         """A whole search has looked for these ids."""
+        self._expired: set[str] = set()
+        """Celery counts the tasks that this worker has found expired as revoked, but nothing is left of them to find."""
         self._revoked_count = 0
         self._is_stopped = False
         self._again_at_s = 0.0
@@ -51,6 +54,11 @@ class RevokedTasks:
         self._cancelled: deque[ListedJob] = deque()
         """Their results and chords have yet to learn of it."""
         self._timer = consumer.timer.call_repeatedly(LOOK_S, self._look)
+        signals.task_revoked.connect(self._on_revoked)
+
+    def _on_revoked(self, request: Any, expired: bool = False, **_: Any) -> None:
+        if expired:
+            self._expired.add(request.id)
 
     def _look(self) -> None:
         self._report_cancelled()
@@ -69,9 +77,11 @@ class RevokedTasks:
             job = self._cancelled.popleft()
             dead_tasks.revoke(self._consumer, self._channel.message_of(job.record, job.place.topic, is_redelivered=False))
 
-    def _maybe_search(self, ids: Set[str]) -> None:
-        self._revoked_count = len(ids)
+    def _maybe_search(self, revoked: Set[str]) -> None:
+        self._revoked_count = len(revoked)
         self._again_at_s = monotonic() + AGAIN_S
+        self._expired &= revoked
+        ids = revoked - self._expired
         if not ids <= self._searched:
             self._thread = threading.Thread(target=self._search, args=(ids,), name="chronik-revoked", daemon=True)
             self._thread.start()
@@ -80,6 +90,7 @@ class RevokedTasks:
         """Report what is cancelled. The thread cancels no further task."""
         self._is_stopped = True
         self._timer.cancel()
+        signals.task_revoked.disconnect(self._on_revoked)
         self._report_cancelled()
 
     def _search(self, ids: Set[str]) -> None:

@@ -143,7 +143,9 @@ def test_a_task_that_waits_in_the_worker_for_its_time_is_revoked_by_a_cancel(kaf
 
 @pytest.mark.parametrize("pool", ["prefork", *POOLS[3:]])
 def test_revoked_tasks_leave_the_lists(kafka, tmp_path, pool):
+    """Celery counts the id of an expired task as revoked, too. No search is made for that."""
     with shop_with_results(kafka, tmp_path) as shop:
+        shop.send("work", "expired", task_id="stays", expires=-1)
         shop.send("work", "long", 600, task_id="long")
         held = shop.send("work", "held", task_id="held")
         delayed = shop.send("work", "delayed", task_id="delayed", countdown=3600)
@@ -153,5 +155,6 @@ def test_revoked_tasks_leave_the_lists(kafka, tmp_path, pool):
         held.revoke()
         delayed.revoke()
         shop.wait(lambda: shop.jobs() == {"long": "running", "stays": "delayed"})
-        shop.wait(lambda: shop.counts("revoked") == {"held": 1, "delayed": 1})
+        shop.wait(lambda: shop.counts("revoked") == {"held": 1, "delayed": 1, "stays": 1})
+        assert shop.jobs() == {"long": "running", "stays": "delayed"}
         assert (held.state, delayed.state) == ("REVOKED", "REVOKED")
