@@ -4,6 +4,7 @@ import pytest
 from playwright.sync_api import expect
 
 from benchmarks.browser import chromium
+from chronik._jobs.client.pausing import paused_topics, set_paused
 from chronik._kafka.client.administration import acls, topics, users
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.integration.console import MARKS, opened
@@ -86,3 +87,26 @@ def test_no_other_page_fails_or_names_the_hidden_topic(console, view):
     console.photograph(f"rights {view.replace('/', ' ')}")
     assert [response.url for response in responses if response.status >= 400] == []
     assert_hides_the_other_topic(console.page.locator("body").inner_text())
+
+
+def test_a_pause_and_its_end_leave_the_hidden_topic_alone(console, cluster):
+    with client_of(cluster) as client:
+        acls.add(client, [Acl(Resource.GROUP, "billing", Pattern.LITERAL, "User:dev", "*", Operation.ALTER_CONFIGS, Permission.ALLOW)])
+        console.open("groups/billing")
+        console.act("Pause")
+        wait_until("the pause", lambda: paused_topics(client, "billing"))
+        assert paused_topics(client, "billing") == ["orders"]
+        console.sees("Paused: orders")
+
+        set_paused(client, "billing", "salaries", paused=True)
+        console.act("Resume")
+        wait_until("only the other pause", lambda: paused_topics(client, "billing") == ["salaries"])
+
+        console.act("Pause", {"Topic": "All topics, also those that you may not see"})
+        console.sees("Paused: all topics")
+        console.button("Resume").click()
+        expect(console.dialog).to_contain_text("also resumes those that you may not see")
+        console.photograph("rights resume")
+        console.page.keyboard.press("Escape")
+        set_paused(client, "billing", None, paused=False)
+        wait_until("the end of the pause", lambda: not paused_topics(client, "billing"))

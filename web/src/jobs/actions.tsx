@@ -108,10 +108,21 @@ export function Hidden({ names }: { names: string[] }) {
   return names.length > 0 && <Notice tone="warn" title={`Left out, because you may not read them: ${names.join(", ")}`} />;
 }
 
-type PauseProps = { verb: "Pause" | "Resume"; group: string; topics: string[]; jobs: number; allowed: boolean };
+/** `hasHidden`: the group also reads topics that the user may not see. `isAllPaused`: its pause names no topics. */
+type PauseProps = {
+  verb: "Pause" | "Resume";
+  group: string;
+  topics: string[];
+  jobs: number;
+  allowed: boolean;
+  hasHidden: boolean;
+  isAllPaused?: boolean;
+};
 
-export function Pausing({ verb, group, topics, jobs, allowed }: PauseProps) {
-  const options = { "": "All topics", ...Object.fromEntries(topics.map((topic) => [topic, topic])) };
+/** Even one topic is a choice, because the group may have others: brokers tell of hidden topics only while a member reads them. */
+export function Pausing({ verb, group, topics, jobs, allowed, hasHidden, isAllPaused }: PauseProps) {
+  const all = hasHidden ? "All topics, also those that you may not see" : "All topics";
+  const options = { "": all, ...Object.fromEntries(topics.map((topic) => [topic, topic])) };
   return (
     <Action
       label={verb}
@@ -121,10 +132,15 @@ export function Pausing({ verb, group, topics, jobs, allowed }: PauseProps) {
       run={({ topic }) => change(`jobs/${verb.toLowerCase()}`, { group, topic: topic || null })}
     >
       <p>
-        The group has <b>{counted(jobs, "unfinished job")}</b>.{" "}
+        {hasHidden ? "The topics that you may see have" : "The group has"} <b>{counted(jobs, "unfinished job")}</b>.{" "}
         {verb === "Pause" ? "Workers finish the jobs that they hold, and get no more. Producers can still send." : "Workers get jobs again."}
       </p>
-      {topics.length > 1 && <Select label="Topic" name="topic" options={options} initial="" />}
+      <Select label="Topic" name="topic" options={options} initial={hasHidden ? topics[0] : ""} />
+      {hasHidden && isAllPaused && (
+        <Notice tone="warn" title="The whole group is paused">
+          Resuming one topic also resumes those that you may not see.
+        </Notice>
+      )}
     </Action>
   );
 }

@@ -142,6 +142,7 @@ function Actions({ group, partitions, members, members_hidden, may, queue, lag }
   const paused = topics.filter((topic) => queue?.paused_topics.some((name) => name === topic || name === "*"));
   const active = topics.filter((topic) => !paused.includes(topic));
   const mayPause = Boolean(queue) && may.includes("alter_configs");
+  const pausing = { group, jobs: Number(lag), hasHidden: members_hidden, isAllPaused: queue?.paused_topics.includes("*") };
   return (
     <>
       <Action
@@ -159,8 +160,8 @@ function Actions({ group, partitions, members, members_hidden, may, queue, lag }
       <DialogButton label="Reset offsets" look={queue ? undefined : "primary"} allowed={may.includes("read")}>
         {(close) => <Reset group={group} topics={topics} queue={Boolean(queue)} active={members_hidden || members.length > 0} close={close} />}
       </DialogButton>
-      <Pausing verb="Pause" group={group} topics={active} jobs={Number(lag)} allowed={mayPause && active.length > 0} />
-      <Pausing verb="Resume" group={group} topics={paused} jobs={Number(lag)} allowed={mayPause && Boolean(queue?.paused_topics.length)} />
+      <Pausing verb="Pause" {...pausing} topics={active} allowed={mayPause && active.length > 0} />
+      <Pausing verb="Resume" {...pausing} topics={paused} allowed={mayPause && Boolean(queue?.paused_topics.length)} />
     </>
   );
 }
