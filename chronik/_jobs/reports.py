@@ -64,6 +64,7 @@ class JobSummary:
     """The jobs of a group by state. `hidden`: topics that are left out, because the user may not read them. The dead may then be unknown.
 
     `failed`: the sum of the failures' `failed`. `advice`: how to keep such tasks, unless there are none or the group does that now.
+    `rarer_failures`: so many further kinds of failures are left out of `failures`, which has the 100 commonest, and all with `failed`.
     """
 
     group: str
@@ -73,6 +74,7 @@ class JobSummary:
     hidden: list[str]
     failed: int = 0
     advice: str | None = None
+    rarer_failures: int = 0
 
 
 @dataclass(frozen=True)

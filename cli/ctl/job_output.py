@@ -15,7 +15,7 @@ from chronik._jobs.queries import is_named
 from chronik._jobs.reports import JobFacts, JobFailure, JobSummary
 from chronik._jobs.settings import ALL_TOPICS
 from cli.ctl.exits import Exit
-from cli.ctl.output import Answer, table
+from cli.ctl.output import Answer, counted, table
 from cli.ctl.times import duration, show_time
 
 if TYPE_CHECKING:
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 WIDTHS = {"job": 300, "state": 10, "key": 40, "value": 70, "attempt": 12, "when": 60, "worker": 60, "exception": 100}
 """The columns of a list, with their most characters."""
+NOT_KEPT = "The FAILED tasks have no dead letter, and cannot be resent. Those that fail now are kept, and count as DEAD."
+COUNTS_RESTART = "The count begins again when a queue's leader restarts or changes."
 
 
 def unless_hidden(answer: Answer, hidden: list[str]) -> Answer:
@@ -50,14 +52,16 @@ def summary(found: JobSummary, paused_topics: list[str] | None) -> Answer:
         if found.failed:
             columns["last"] = "LAST FAILED"
         text += ["", *table(rows, columns | {"example": "EXCEPTION, WITH ONE OF ITS MESSAGES"}), ""]
+    if found.rarer_failures:
+        text.append(f"Left out: {counted(found.rarer_failures, 'rarer kind')}. --exception with only a type selects all its reasons and tasks.")
     listed = next((one for one in found.failures if one.states), None)
     if listed is not None:
         text.append(f"To list them: {_command(found.group, '--exception', listed.exception)}")
     failed = next((one for one in found.failures if one.failed), None)
     if failed is not None:
         text.append(f"For the traceback of the last failed task: {_command(found.group, '--failed', '--exception', failed.exception)}")
-    if found.advice:
-        text.append(found.advice.translate(ONE_LINE))
+    if found.failed:
+        text.append((found.advice or NOT_KEPT).translate(ONE_LINE))
     return unless_hidden(Answer(asdict(found) | {"paused_topics": paused_topics}, text), found.hidden)
 
 
@@ -86,7 +90,7 @@ def failed_tasks(found: JobSummary, exception: str | None) -> Answer:
         text.append(f"{failure.failed} failed, the last at {name_of(last)}, {_ago(last.time_ms)}:")
         text += [*(line.translate(ONE_LINE) for line in last.reason.splitlines()), ""]
     if not failures:
-        text.append("no failed tasks are counted; --dead lists those that are kept as dead letters")
+        text.append(f"No failed tasks are counted. {COUNTS_RESTART} --dead lists those that are kept as dead letters.")
     elif found.advice:
         text.append(found.advice.translate(ONE_LINE))
     return unless_hidden(Answer({"group": found.group, "failures": list(map(asdict, failures))}, text), found.hidden)

@@ -194,6 +194,9 @@ def test_jobs_are_searched_and_ticked(console, cluster):
     console.sees("Cancelled 1 job.")
     console.fill({"Search jobs": ""})
     shows("ada", "cy")
+    console.open("groups/writers/dead?search=cy@")
+    page.locator(".empty").get_by_role("link", name="Search all states").click()
+    shows("cy")
 
     send(cluster, "letters", ("other", "no task"))
     console.open("topics/letters")
@@ -274,6 +277,8 @@ def test_failed_tasks_are_shown_and_then_kept(console, cluster, tmp_path):
         console.button("Close").click()
         console.act("Keep failed tasks")
         expect(console.button("Keep failed tasks")).to_have_count(0)
+        console.sees("Failed, not kept")
+        wait_until("the remark", lambda: "The FAILED tasks have no dead letter" in run(cluster, "jobs celery.workers"))
 
         call("eve")
         console.row(name).get_by_role("link", name="1", exact=True).click()

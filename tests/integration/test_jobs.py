@@ -4,6 +4,7 @@ import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import product
 from random import Random
 
 import pytest
@@ -14,7 +15,7 @@ from tests.integration.commands import kraft_ctl
 from tests.integration.jobs import ENVIRONMENT, HOSTILE, STATES, client_of, data, run, send, shop
 from tests.integration.support import wait_applied
 from tests.processes import ProcessCluster, wait_until
-from tests.topics.support import started
+from tests.topics.support import CHRONIK, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 TASKS = """
@@ -28,6 +29,13 @@ def mail(self, to):
     pathlib.Path(to).touch()
 
 mail.apply_async(("zoe",), task_id="task-1")
+"""
+REJECTING = """
+import chronik
+
+@chronik.Topic("names", str).handler(group="greeters")
+async def greet(name):
+    raise chronik.Reject(f"{name} is unknown")
 """
 
 
@@ -106,6 +114,20 @@ def test_a_retrying_task_of_celery_runs_now(cluster, tmp_path):
             assert len(get(cluster, f"/admin/jobs?group=celery.workers&search={text}")["jobs"]) == count
         run(cluster, "jobs celery.workers run-now --key task-1 --yes")
         wait_until("the task", (tmp_path / "zoe").exists)
+
+
+def test_a_summary_leaves_out_the_rarest_of_many_reasons(cluster, tmp_path):
+    names = ["".join(letters) for letters in product("abcde", repeat=3)] + ["zoe"] * 3
+    create_queue(cluster, "greeters", "names")
+    send(cluster, "names", *[(name, name) for name in names])
+    (tmp_path / "greeting.py").write_text(REJECTING)
+    with started(tmp_path, f"chronik://{cluster.bootstrap}", *CHRONIK, "run", "greeting"):
+        wait_until("the letters", lambda: data(cluster, "jobs greeters")["states"] == dict.fromkeys(STATES, 0) | {"dead": 128})
+    summary = data(cluster, "jobs greeters")
+    assert (len(summary["failures"]), summary["rarer_failures"]) == (100, 26)
+    assert (summary["failures"][0]["example"], summary["failures"][0]["states"]) == ("chronik.Reject: zoe is unknown", {"dead": 3})
+    assert "Left out: 26 rarer kinds" in run(cluster, "jobs greeters")
+    assert data(cluster, "jobs greeters discard --exception chronik.Reject --yes")["changed"] == 128
 
 
 def test_a_plan_changes_only_what_it_has_counted(cluster):

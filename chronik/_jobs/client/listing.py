@@ -29,6 +29,8 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 
 STATES: tuple[State, ...] = get_args(State)
+FAILURES_MAX = 100
+"""Rejections are grouped by their reason, so each job may have a kind of its own."""
 EXAMPLES_MAX = 10
 EXAMPLE_S = 0.2
 _BY_DUE_TIME = {"retrying", "delayed"}
@@ -83,6 +85,12 @@ def foreign_topic(group: str, topic: str, topics: list[str]) -> RefusedError:
     return RefusedError(f"group {group}", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, reason)
 
 
+def _worth_an_example(ranked: list[str]) -> list[str]:
+    """Among many kinds, each search for an example passes most of the jobs. The name of a rejection already has its reason."""
+    has_many = len(ranked) > FAILURES_MAX
+    return [name for name in ranked[:EXAMPLES_MAX] if not (has_many and ":" in name)]
+
+
 class JobListing:
     """A job listing has the jobs that match `selection` and have one of `states`. The place of its letter also selects a dead job."""
 
@@ -122,8 +130,11 @@ class JobListing:
         failed = FailedTasks(self._group, job_list.failed())
         sizes = failed.counts + Counter({name: sum(own.values()) for name, own in by_exception.items()})
         ranked = sorted(sizes, key=lambda name: (-sizes[name], name))
-        failures = [self._failure(name, by_exception[name], failed, rank < EXAMPLES_MAX) for rank, name in enumerate(ranked)]
-        return JobSummary(self._group, self._topics, states, failures, self.hidden, failed.counts.total(), failed.advice)
+        shown = [name for rank, name in enumerate(ranked) if rank < FAILURES_MAX or name in failed.last]
+        explained = _worth_an_example(ranked)
+        failures = [self._failure(name, by_exception[name], failed, name in explained) for name in shown]
+        rarer = len(ranked) - len(shown)
+        return JobSummary(self._group, self._topics, states, failures, self.hidden, failed.counts.total(), failed.advice, rarer)
 
     def _failure(self, exception: str, states: dict[State, int], failed: FailedTasks, finds_example: bool) -> JobFailure:
         last = failed.last.get(exception)

@@ -1,20 +1,20 @@
 // The jobs of a share group: failures by exception, tabs by state, and filters.
 import { X } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
-import { count, sentence, sum } from "../format";
+import { count, counted, sentence, sum } from "../format";
 import { link, setQuery, useRoute, withQuery } from "../router";
 import { Badge, Card } from "../ui/layout";
 import { Empty } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { JobActions, TickedActions } from "./actions";
-import { FailedCount } from "./failed";
+import { COUNTS_RESTART, FailedCount } from "./failed";
 import type { Failure, Filter, Job, State, Summary } from "./search";
 import { JobTable } from "./table";
 
 const STATES: State[] = ["running", "retrying", "delayed", "waiting", "dying", "dead"];
 const URGENT: State[] = ["dead", "dying", "retrying"];
 
-export function Failures({ group, failures }: { group: string; failures: Failure[] }) {
+export function Failures({ group, failures, rarer }: { group: string; failures: Failure[]; rarer: number }) {
   const linkTo = ({ exception }: Failure, tab: string) => withQuery(link("groups", group, tab), { exception });
   const hasJobs = (row: Failure) => Object.keys(row.states).length > 0;
   /** The name of a rejection already has its reason. */
@@ -34,16 +34,16 @@ export function Failures({ group, failures }: { group: string; failures: Failure
       class: "right",
     }),
   );
-  if (failures.some((row) => row.failed)) counts.push({ title: "Failed", show: (row) => <FailedCount failure={row} />, class: "right" });
+  if (failures.some((row) => row.failed)) counts.push({ title: "Failed, not kept", show: (row) => <FailedCount failure={row} />, class: "right" });
   return (
-    <Card title="Failures">
+    <Card title="Failures" actions={rarer > 0 && <span class="muted">without {counted(rarer, "rarer kind")}</span>}>
       <div class="jobs failures short">
         <Table
           rows={failures}
           columns={[{ title: "Exception", show: name, class: "clip" }, ...counts]}
           id={(row) => row.exception}
           open={(row) => hasJobs(row) && location.assign(linkTo(row, "all"))}
-          empty={<Empty title="No failures to show">Jobs that retry, have failed or are dead appear here, by exception.</Empty>}
+          empty={<Empty title="No failures to show">Jobs that retry, have failed or are dead appear here, by exception. {COUNTS_RESTART}</Empty>}
         />
       </div>
     </Card>

@@ -5,6 +5,8 @@ import { Action, DialogButton } from "../ui/forms";
 import { Notice } from "../ui/states";
 import { type Failure, nameOf, type Summary } from "./search";
 
+export const COUNTS_RESTART = "Failed tasks that are not kept are only counted since their queue's leader last restarted or changed.";
+
 /** The number of these tasks, which opens the traceback of the last one. */
 export function FailedCount({ failure: { exception, failed, last_failed } }: { failure: Failure }) {
   if (!last_failed) return null;
@@ -16,6 +18,7 @@ export function FailedCount({ failure: { exception, failed, last_failed } }: { f
             {counted(failed, "task")} failed. The last was {nameOf(last_failed)}, {fromNow(last_failed.time_ms)}.
           </p>
           <pre class="traceback">{last_failed.reason}</pre>
+          <p class="muted">These have no dead letter, and cannot be resent. {COUNTS_RESTART}</p>
           <button type="button" onClick={close}>
             Close
           </button>

@@ -92,7 +92,7 @@ export function QueueView({
           <Hidden names={summary.hidden} />
           <KeepFailed group={group} summary={summary} allowed={maySet} />
           <div class="columns">
-            <Failures group={group} failures={summary.failures} />
+            <Failures group={group} failures={summary.failures} rarer={summary.rarer_failures} />
             <Chart title="Activity" times={history.map(([timeMs]) => timeMs / 1000)} lines={lines} format={compact} />
           </div>
           <Board group={group} summary={summary} mayAct={mayAct} />

@@ -37,7 +37,7 @@ export type Failure = {
   failed: number;
   last_failed: (Place & { time_ms: Long; reason: string }) | null;
 };
-/** `hidden`: what the user may not read. */
+/** `hidden`: what the user may not read. `rarer_failures`: so many kinds are left out of `failures`. */
 export type Summary = {
   topics: string[];
   states: Record<State, number | null>;
@@ -45,6 +45,7 @@ export type Summary = {
   hidden: string[];
   failed: number;
   advice: string | null;
+  rarer_failures: number;
 };
 /** `searched`: the jobs that were read for this page. */
 type Found = { jobs: Job[]; next: string | null; searched: number; stopped_early: boolean };

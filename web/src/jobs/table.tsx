@@ -101,6 +101,7 @@ export function JobTable({ filter, mayAct, ...ticks }: { filter: Filter; mayAct:
   const found = useJobs(filter, starts.at(-1));
   const { group, state, search, key, exception, topic } = filter;
   const order = state && ORDERS[state];
+  const allStates = search && state && <a href={withQuery(link("groups", group, "all"), { search, key, exception, topic })}>Search all states</a>;
   return (
     <Load from={found}>
       {({ jobs, next, searched, stopped_early }) => (
@@ -116,7 +117,7 @@ export function JobTable({ filter, mayAct, ...ticks }: { filter: Filter; mayAct:
           <Rows group={group} jobs={jobs} mayAct={mayAct} {...ticks} />
           {!jobs.length && !next && (
             <Empty title={`No ${starts.length ? "further " : ""}${state ?? ""} jobs${search ? ` contain “${search}”` : ""}`}>
-              {key && "The whole key must match. "}Finished jobs are not listed; their topic has the records.
+              {key && "The whole key must match. "}Finished jobs are not listed; their topic has the records. {allStates}
             </Empty>
           )}
           <div class="pager">
@@ -124,7 +125,7 @@ export function JobTable({ filter, mayAct, ...ticks }: { filter: Filter; mayAct:
               {counted(jobs.length, "job")}
               {found.searching ? " so far; searching…" : order && jobs.length > 1 && `, ${order}`}
             </span>
-            {search && state && <a href={withQuery(link("groups", group, "all"), { search, key, exception, topic })}>Search all states</a>}
+            {(jobs.length > 0 || next) && allStates}
             <button type="button" disabled={!starts.length} onClick={() => setStarts(starts.slice(0, -1))}>
               Previous
             </button>
