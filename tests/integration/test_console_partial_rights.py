@@ -65,7 +65,7 @@ def assert_hides_the_other_topic(text):
 
 def test_the_page_of_the_group_shows_the_jobs_of_the_one_topic(console):
     console.open("groups/billing")
-    console.sees("also reads topics that you may not see", "ConnectionError", "The members are hidden")
+    console.sees("also reads topics that you may not see", "except for the dead letters", "ConnectionError", "The members are hidden")
     expect(console.row("orders:0:1")).to_contain_text("unknown card")
     console.photograph("rights group")
     assert_hides_the_other_topic(console.page.request.get(f"{console.url}/console/api/group?group=billing").text())

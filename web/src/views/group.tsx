@@ -98,7 +98,8 @@ export function Group({ group }: { group: string }) {
           <>
             {members_hidden && (
               <Notice tone="accent" title="This group also reads topics that you may not see">
-                The counts and lists leave them out. The status and the chart are those of the whole group.
+                The counts and lists leave them out{queue && ", except for the dead letters that you may read"}. The status and the chart are those of
+                the whole group.
               </Notice>
             )}
             {queue ? (
