@@ -31,7 +31,7 @@ JOIN, LEAVE = 0, -1
 REFRESH_S = 5.0
 ROUNDS_WITH_VERSION = 6
 """While the metadata keeps its version, only one in so many rounds reads the leaders. A leader that is gone refuses a fetch, or falls silent."""
-BEATS_IN_TIMEOUT = 3
+BEATS_IN_TIMEOUT = 2
 """A settled member sends so many heartbeats in the session timeout of its group."""
 
 Prepare = Callable[[Client, Mapping[str, bytes | None]], bool | None]
