@@ -21,7 +21,7 @@ from celery.worker import state
 from chronik._celery import dead_tasks, log
 from chronik._celery.channel import Message
 from chronik._celery.reasons import failure_of
-from chronik._celery.starts import NOT_BEGUN, Start
+from chronik._celery.starts import NOT_BEGUN, Start, new_marks_file
 
 _CELERY_REPORTS_REJECTS = celery.VERSION[:2] >= (5, 7)
 _on_announcement: ContextVar[Callable[[], None] | None] = ContextVar("on_announcement", default=None)
@@ -33,6 +33,7 @@ def watch_pool(consumer: Any) -> None:
     pool = consumer.pool
     apply = pool.on_apply
     runs_here = not pool.uses_semaphore and type(pool).__module__.startswith("celery.")
+    marks_file = new_marks_file() if pool.uses_semaphore and not pool.forking_enable else None
 
     def apply_watched(target: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         request: Any = getattr(options.get("callback"), "__self__", None)
@@ -48,7 +49,7 @@ def watch_pool(consumer: Any) -> None:
             options["accept_callback"] = partial(start.on_accepted, options["accept_callback"])
             target = partial(watch.guarded, start.run_if_begun, target)
         elif pool.uses_semaphore:
-            target = start.in_other_process(target)
+            target = start.in_other_process(target, marks_file)
         return apply(target, *arguments, **options)
 
     pool.on_apply = apply_watched

@@ -7,13 +7,14 @@ A cancelled task becomes REVOKED. Any other lost task is dropped without a resul
 from __future__ import annotations
 
 import mmap
+import tempfile
 import threading
 import weakref
 from collections.abc import Callable
 from enum import Enum, auto
-from functools import partial
+from functools import cache, partial
 from itertools import count
-from typing import Any
+from typing import IO, Any
 
 from celery.exceptions import TaskRevokedError
 from celery.worker import state
@@ -25,7 +26,7 @@ from chronik._kafka.client.sharing.holdings import Job
 NOT_BEGUN = "not begun"
 """The pool returns this in place of the result of a task that was dropped."""
 _MARKS = 4096
-_marks = memoryview(mmap.mmap(-1, 8 * _MARKS)).cast("Q")
+_forked_marks = memoryview(mmap.mmap(-1, 8 * _MARKS)).cast("Q")
 """It has the numbers of lost tasks. The processes of the pool share it, because the worker imports this module before it forks them."""
 _numbers = count(1)
 _lock = threading.RLock()
@@ -47,10 +48,11 @@ class Start:
         self._request = weakref.ref(request)
         self._job: Job | None = request.message.job
         self._stage = _Stage.WAITING
+        self._marks_path: str | None = None
 
     def __call__(self) -> None:
         """Drop the task, because its job is lost or its id is revoked."""
-        _marks[self.number % _MARKS] = self.number
+        _marks(self._marks_path)[self.number % _MARKS] = self.number
         if self._advance(_Stage.WAITING, _Stage.DROPPED):
             self._drop()
 
@@ -77,8 +79,9 @@ class Start:
     def run_if_begun(self, target: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
         return NOT_BEGUN if self._stage is _Stage.DROPPED else target(*arguments, **options)
 
-    def in_other_process(self, target: Callable[..., Any]) -> Callable[..., Any]:
-        return partial(_run_unless_marked, self.number, target)
+    def in_other_process(self, target: Callable[..., Any], marks_file: IO[bytes] | None) -> Callable[..., Any]:
+        self._marks_path = None if marks_file is None else marks_file.name
+        return partial(_run_unless_marked, self._marks_path, self.number, target)
 
     def _advance(self, before: _Stage, after: _Stage) -> bool:
         with _lock:
@@ -116,8 +119,32 @@ def _refuse(request: weakref.ref[Any], *_: Any, **__: Any) -> None:
     raise TaskRevokedError(dropped.id)
 
 
-def _run_unless_marked(number: int, target: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-    return NOT_BEGUN if _marks[number % _MARKS] == number else target(*arguments, **options)
+def new_marks_file() -> IO[bytes] | None:
+    """Return a file for the marks of a pool that spawns its processes, which inherit no memory."""
+    try:
+        file = tempfile.NamedTemporaryFile(prefix="chronik-marks-")  # noqa: SIM115 - it lasts as long as the pool
+        file.write(bytes(_forked_marks.nbytes))
+        file.flush()
+    except OSError as error:
+        log.warning("A cancelled task that waits in the pool will still begin: %s. Set TMPDIR to a writable folder", error)
+        return None
+    return file
+
+
+@cache
+def _marks(path: str | None) -> memoryview:
+    if path is None:
+        return _forked_marks
+    try:
+        with open(path, "r+b") as file:
+            return memoryview(mmap.mmap(file.fileno(), _forked_marks.nbytes)).cast("Q")
+    except OSError as error:
+        log.warning("A cancelled task that waits in the pool may still begin: %s. Restart the worker", error)
+        return _forked_marks
+
+
+def _run_unless_marked(path: str | None, number: int, target: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    return NOT_BEGUN if _marks(path)[number % _MARKS] == number else target(*arguments, **options)
 
 
 def _revoke(request: Any) -> None:

@@ -104,11 +104,12 @@ def test_a_task_that_fails_during_a_warm_shutdown_is_kept(kafka, tmp_path):
         shop.wait(lambda: shop.jobs() == {"last": "dead"})
 
 
-@pytest.mark.parametrize("pool", [*POOLS, "recycling"])
+@pytest.mark.parametrize("pool", [*POOLS, "recycling", "spawning"])
 def test_a_cancelled_task_that_has_not_begun_never_begins(kafka, tmp_path, pool):
     """Celery gives a pool of processes more tasks than it has places, once it has replaced a process."""
-    with shop_with_results(kafka, tmp_path, worker_prefetch_multiplier=10) as shop:
-        flags = ("prefork", "--max-tasks-per-child", "2") if pool == "recycling" else (pool,)
+    start_method = "spawn" if pool == "spawning" else "fork"
+    with shop_with_results(kafka, tmp_path, worker_prefetch_multiplier=10, worker_pool_start_method=start_method) as shop:
+        flags = (pool,) if pool in POOLS else ("prefork", "--max-tasks-per-child", "2")
         for number in range(6):
             shop.send("early", f"warm{number}")
         shop.send("work", "long", 0, str(tmp_path / "go"), task_id="long")
@@ -121,7 +122,7 @@ def test_a_cancelled_task_that_has_not_begun_never_begins(kafka, tmp_path, pool)
         (tmp_path / "go").touch()
         shop.wait(lambda: shop.counts("end")["last"])
         shop.wait_until_done()
-        if pool in ("prefork", "threads", "recycling"):  # the others are blocked, and give back what they have fetched ahead
+        if pool not in ("solo", "gevent"):  # these are blocked, and give back what they have fetched ahead
             assert all(was_held.values())
             shop.wait(lambda: all(result.state == "REVOKED" for result in cancelled.values()))
         shop.wait(lambda: shop.app.control.inspect(["one@shop"], timeout=PATIENCE_S).reserved() == {"one@shop": []})
