@@ -12,7 +12,7 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
- * Java's producer with its default settings. One JVM serves all systems and rounds, so it stays warm.
+ * Java's producer with its default settings, except for the size of batches. One JVM serves all systems and rounds, so it stays warm.
  * Reads a job from each line of standard input, and prints the events of benchmarks/client/job.py, then "closed".
  */
 public class Clients {
@@ -45,6 +45,7 @@ public class Clients {
         String topic = job.get("topic").asText();
         double[] taken = new double[rate > 0 ? records : 0];
         var failed = new AtomicInteger();
+        settings.put("batch.size", job.get("batch_bytes").asInt());
         try (var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer())) {
             for (var partition : producer.partitionsFor(topic)) {
                 producer.send(new ProducerRecord<>(topic, partition.partition(), null, value)).get();

@@ -17,6 +17,8 @@ from benchmarks.workloads.base import Values, rates, timings
 
 KB = 1024
 BURST_RECORDS = 400_000
+JAVA_BATCH_BYTES = 16 * KB
+"""The default of `batch.size`."""
 LEAD_IN_RECORDS = 10_000
 SERVICE_TOPICS = 4
 SERVICE_RECORD_BYTES = 500
@@ -74,11 +76,12 @@ def latency(target: Target, rate: int, seconds: float) -> Values:
     return {**timings(client.phases[-1]), **client.phases[-1].cost.values(records * KB)}
 
 
-def java_produce(target: Target, records: int, rate: int = 0) -> Values:
+def java_produce(target: Target, records: int, rate: int = 0, batch_bytes: int = JAVA_BATCH_BYTES) -> Values:
     """`rate`: records per second, 0 for full speed."""
     records = target.amount(records)
     target.cluster.stored_bytes += records * KB
-    phase, taken = target.java.run(target.cluster.context, topic=target.cluster.topic, records=records, size=KB, rate=rate)
+    job = {"topic": target.cluster.topic, "records": records, "size": KB, "rate": rate, "batch_bytes": batch_bytes}
+    phase, taken = target.java.run(target.cluster.context, **job)
     if not rate:
         return rates(phase)
     return {**rates(phase), **latencies_ms(taken), "saturated": is_saturated(taken, records / rate, phase.values["sending_s"])}

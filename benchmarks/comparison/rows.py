@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from benchmarks.comparison.loads import BURST_RECORDS, Target, exactly_once, java_produce, latency, produce, read, services, sustained
+from benchmarks.comparison.loads import BURST_RECORDS, KB, Target, exactly_once, java_produce, latency, produce, read, services, sustained
 from benchmarks.context import Context
 from benchmarks.workloads import cluster, coordinators, many
 from benchmarks.workloads.base import Values
@@ -95,6 +95,14 @@ ROWS = (
         step=partial(java_produce, records=15_000, rate=5000),
         client="java",
     ),
+    Row(
+        "java-large",
+        "produce 1 KB, Java with batches of 256 KB",
+        RATE,
+        load=partial(java_produce, records=300_000, batch_bytes=256 * KB),
+        step=partial(java_produce, records=150_000, batch_bytes=256 * KB),
+        client="java",
+    ),
     *(_services(rate) for rate in (2000, 200)),
     Row(
         "latency",
@@ -120,7 +128,7 @@ ROWS = (
         step=partial(produce, records=200_000),
         flush=True,
     ),
-    Row("readers", "4 readers, kcat", (*RATE, "rss_mb"), load=partial(read, readers=4), step=partial(read, readers=2), client="kcat", reads=True),
+    Row("readers", "10 readers, kcat", (*RATE, "rss_mb"), load=partial(read, readers=10), step=partial(read, readers=2), client="kcat", reads=True),
     Row(
         "sustained",
         "produce 1 KB, sustained",
