@@ -10,7 +10,8 @@ from functools import partial
 
 from broker.io.recent import RecentMaximum
 from broker.io.tasks import OneAtATime, Spawn
-from broker.node.health.problems import DEGRADED, UNHEALTHY, Problem, disk_problem, inode_problem, of_other_disk
+from broker.node.health.disk_traffic import DiskTraffic, read_counters
+from broker.node.health.problems import DEGRADED, UNHEALTHY, Problem, disk_problem, inode_problem, of_other_disk, slow_disk_problem
 from wal import system
 from wal.api import WalStore
 from wal.disks import Disks, Space
@@ -31,6 +32,8 @@ class DiskWatch:
         self._inodes: dict[str, tuple[int, int]] = {}  # free and total, by a path on each disk
         self._store = store
         self._slowest_flush = slowest_flush
+        self._traffic = DiskTraffic()
+        self._devices: set[int] = set()
         self._next_ms = 0
         self._measuring = OneAtATime(spawn)
         self._error = ""
@@ -49,6 +52,7 @@ class DiskWatch:
             self._others = [(space, shutil.disk_usage(space.path).total) for space in others]
             paths = (segments.path, *(space.path for space, _ in self._others))
             self._inodes = {path: system.inodes(path) for path in paths}
+            self._devices = {os.stat(path).st_dev for path in paths}
         except OSError as error:
             self._error = f"the data directory is not readable: {error}"
         else:
@@ -57,7 +61,11 @@ class DiskWatch:
     def run(self, now_ms: int) -> None:
         if now_ms >= self._next_ms and not self._measuring.is_running():
             self._next_ms = now_ms + MEASURE_EVERY_MS
-            self._measuring.maybe_start(partial(asyncio.to_thread, self.measure))
+            self._measuring.maybe_start(partial(asyncio.to_thread, self._measure_with_traffic, now_ms))
+
+    def _measure_with_traffic(self, now_ms: int) -> None:
+        self.measure()
+        self._traffic.note(now_ms, read_counters(self._devices))
 
     def problems(self, flushing_ms: int, pause_ms: int) -> list[Problem]:
         """`flushing_ms`: how long the running fsync has taken so far. `pause_ms`: longest pause of the event loop in the last minute. The end of an
@@ -70,8 +78,7 @@ class DiskWatch:
         finished_ms = self._slowest_flush.get()[0]
         slowest_ms = max(flushing_ms, finished_ms if finished_ms >= pause_ms + SLOW_MS else 0)
         if slowest_ms >= SLOW_MS:
-            text = f"the disk is slow: an fsync took {slowest_ms} ms{' and is not finished' if flushing_ms >= SLOW_MS else ''}"
-            found.append(Problem("disk_slow", DEGRADED, text, "look for other programs that use the disk, and check the disk; producers wait for it"))
+            found.append(slow_disk_problem(slowest_ms, flushing_ms < SLOW_MS, self._traffic.recent()))
         return found
 
     def _space_problems(self) -> Iterator[Problem]:

@@ -15,13 +15,17 @@ from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTION
 from broker.coordinator.transactions import machine as transactions
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
+from broker.node.health.disk_traffic import Written
 from broker.partition.config import TopicConfig
+from chronik._values.size import size_text
 from wal.troubles import Troubles
 
 MIB = 1 << 20
 DEGRADED, UNHEALTHY = "degraded", "unhealthy"
 DISK_NEARLY_FULL_BYTES_MAX = 5 << 30
 INODES_NEARLY_OUT_MAX = 10_000
+NEIGHBOUR_BYTES_MIN = 100 * MIB
+"""A slow disk needs a second for this much."""
 NAMES_MAX = 5
 FULL_SHARE = 0.99
 """A coordinator refuses what does not fit, so its state stays a little below its limit."""
@@ -84,6 +88,16 @@ def disk_problem(directory: str, free_bytes: int, total_bytes: int, needed_bytes
             "disk_nearly_full", DEGRADED, f"the disk is nearly full: {room}; records are refused below {-(-needed_bytes // MIB)} MiB", action
         )
     return None
+
+
+def slow_disk_problem(flush_ms: int, is_finished: bool, recent: Written) -> Problem:
+    """Describe a slow fsync. Other processes get the blame only if they have written enough to cause it, and more than this node."""
+    text = f"the disk is slow: an fsync took {flush_ms} ms{'' if is_finished else ' and is not finished'}"
+    has_busy_neighbour = recent.others_bytes >= max(NEIGHBOUR_BYTES_MIN, recent.own_bytes)
+    if not has_busy_neighbour:
+        return Problem("disk_slow", DEGRADED, text, "look for other programs that use the disk, and check the disk; producers wait for it")
+    text += f". In about the last minute, other processes wrote {size_text(recent.others_bytes)} to it, and this node {size_text(recent.own_bytes)}"
+    return Problem("disk_slow", DEGRADED, text, "give the node a disk of its own; iotop -a names the other processes")
 
 
 def inode_problem(directory: str, free: int, total: int) -> Problem | None:
