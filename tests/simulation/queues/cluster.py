@@ -64,10 +64,6 @@ class QueueCluster(WholeCluster):
             for number in range(2):
                 self.members.append(Member(self, self.deliveries[-1], f"{producer.number}.{number}"))
 
-    def rest_us(self):
-        """A member without jobs waits so much longer before its next fetch."""
-        return 0
-
     def is_compacted(self, group):
         return self.seed % 2 == 1
 

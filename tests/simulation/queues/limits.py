@@ -44,6 +44,9 @@ class LimitedDeliveries(Deliveries):
         self.passes = Counter()
         self.term = 0
 
+    def rest_us(self):
+        return self.producer.cluster.rest_us()
+
     def delivered(self, offset, value, member, term, now_us):
         super().delivered(offset, value, member, term, now_us)
         cluster, key = self.producer.cluster, _key_of(value)

@@ -38,6 +38,10 @@ class Deliveries:
         _, held_in, until_us = self.locks.get(offset, (None, 0, 0))
         return held_in >= term and now_us < until_us
 
+    def rest_us(self):
+        """A member without jobs waits so much longer before its next fetch."""
+        return 0
+
     def let_go(self, member, offsets):
         for offset in offsets:
             if self.locks.get(offset, (None,))[0] == member:
@@ -122,7 +126,7 @@ class Member:
                 self.cluster.counts["confirmed"] += len(verdicts)
             if getattr(part, "acquired_records", ()):
                 offsets = self.received(part)
-        rest_us = 0 if offsets else self.cluster.rest_us()
+        rest_us = 0 if offsets else self.deliveries.rest_us()
         self.later(rest_us + self.random.randrange(200, 60_000), self.join if failed else partial(self.work, offsets))
 
     def received(self, part):
