@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 
 import psutil
@@ -44,16 +43,6 @@ def usage(pids: Iterable[int]) -> Usage:
         except psutil.NoSuchProcess:
             continue
     return Usage(cpu, rss, read, written)
-
-
-def total_memory_mb(pids: Iterable[int]) -> float:
-    """Current memory of all these processes and their children."""
-    total = 0
-    for parent in map(psutil.Process, pids):
-        for process in (parent, *parent.children()):
-            with suppress(psutil.NoSuchProcess):
-                total += process.memory_info().rss
-    return total / 1e6
 
 
 @dataclass(frozen=True, slots=True)

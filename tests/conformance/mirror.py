@@ -24,7 +24,6 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from confluent_kafka.admin import AdminClient
 
 from benchmarks import jars
-from benchmarks.mirror import settings_for
 from benchmarks.processes import Children
 from benchmarks.systems import kafka
 from benchmarks.systems.base import RECONNECTING, wait_until
@@ -45,6 +44,13 @@ SETTINGS = {
 }
 SMALL_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 PATIENCE_S = 120
+
+
+def settings_for(brokers):
+    """Return the settings of replication for a Kafka cluster of this size."""
+    factors = ("default.replication.factor", "offsets.topic.replication.factor", "transaction.state.log.replication.factor")
+    minimums = ("min.insync.replicas", "transaction.state.log.min.isr")
+    return dict.fromkeys(factors, str(brokers)) | dict.fromkeys(minimums, str(brokers // 2 + 1))
 
 
 class Load:

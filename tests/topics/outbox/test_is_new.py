@@ -268,10 +268,11 @@ def test_an_older_snapshot_fails_instead_of_repeating_the_value(shop, level):
 
 
 def test_the_call_is_one_statement(postgres, shop):
-    from benchmarks.once import statements
-
-    shop.execute("create table totals as select 0 as cents")
-    assert (statements(postgres, shop.url, asks=True), statements(postgres, shop.url, asks=False)) == (4, 3)
+    log = postgres.home / "log"
+    with psycopg.connect(shop.url, autocommit=True, options="-c log_statement=all") as connection, connection.transaction():
+        statements_before = log.read_text().count("LOG:")
+        assert record_of().is_new(using=connection)
+        assert log.read_text().count("LOG:") == statements_before + 1
 
 
 def test_bad_calls_say_what_to_do(any_shop):
