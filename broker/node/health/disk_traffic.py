@@ -1,4 +1,4 @@
-"""Tells how much other processes write to the disks of this node, which explains most slow flushes. It knows that only on Linux."""
+"""Tells how much other processes write to the disks of this node, which can explain slow flushes. It knows that only on Linux."""
 
 from __future__ import annotations
 
