@@ -116,6 +116,7 @@ COMPILED = (
     "broker/partition/read_cache",
     "broker/partition/reading",
     "broker/partition/rolling",
+    "broker/partition/run_table",
     "broker/partition/transactions",
     "broker/partition/verification",
     "broker/partition/waiters",
@@ -141,8 +142,23 @@ COMPILED = (
     "broker/handlers/produce",
     "broker/serving/authorization",
     "broker/serving/services",
+    "broker/shares/dead_letters/window",
+    "broker/shares/delivery/dispatch",
+    "broker/shares/delivery/fetch",
+    "broker/shares/keys/key_queues",
+    "broker/shares/keys/key_reader",
+    "broker/shares/keys/key_scheduler",
+    "broker/shares/keys/round_robin",
+    "broker/shares/keys/scheduler",
+    "broker/shares/reading/loader",
+    "broker/shares/reading/open_batch",
+    "broker/shares/reading/slices",
+    "broker/shares/reading/window",
+    "broker/shares/state/acknowledgements",
+    "broker/shares/state/attempts",
+    "broker/shares/state/ledger",
 )
-"""The modules that every produce and fetch request runs through, and what they pass to each other (docs/adr/0045 says how they were chosen)."""
+"""The modules that every produce and fetch request or every job runs through, and what they pass to each other (docs/adr/0045)."""
 
 FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-all"]
 """For GCC and Clang: direct calls between the C files; no search for warnings in generated code."""

@@ -58,6 +58,9 @@ class TimerWheel:
     def __len__(self) -> int:
         return sum(map(len, self._slots.values()))
 
+    def __bool__(self) -> bool:
+        return any(self._slots.values())
+
     def _drop_empty_slots(self) -> None:
         self._slots = {tick: slot for tick, slot in self._slots.items() if slot}
         self._slots_max = 2 * len(self._slots) + SPARE_SLOTS

@@ -10,7 +10,8 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from broker.metadata.mirrors import Cursor
-from broker.partition.runs import Run, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import Run
 from broker.partition.shares import HISTORY_MAX, LetterEvent, LetterEventKind, Progress
 
 

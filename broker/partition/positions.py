@@ -13,7 +13,8 @@ from typing import NamedTuple
 import msgspec
 
 from broker.partition.kept import ALL_KEPT, Kept
-from broker.partition.runs import NEVER, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import NEVER
 from broker.partition.shares import HISTORY_MAX, LetterEventKind, PackedProgress, Progress, Totals
 from chronik._base.errors import DamageError
 

@@ -14,7 +14,8 @@ from typing import Protocol
 
 import msgspec
 
-from broker.partition.runs import Run, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import Run
 from chronik._base.errors import DamageError
 from wal.api import SegmentSummary
 from wal.entry import Buffer

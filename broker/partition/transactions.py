@@ -34,6 +34,9 @@ class AbortedIndex:
     def __len__(self) -> int:
         return len(self._rows) // _FIELDS
 
+    def __bool__(self) -> bool:
+        return bool(self._rows)
+
     def add(self, producer_id: int, first_offset: int, last_offset: int, stable_offset: int) -> None:
         self._rows.extend((producer_id, first_offset, last_offset, stable_offset))
 

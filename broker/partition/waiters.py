@@ -39,6 +39,9 @@ class AppendQueue:
     def __len__(self) -> int:
         return len(self._ordered) + len(self._retries)
 
+    def __bool__(self) -> bool:
+        return bool(self._ordered or self._retries)
+
     def add(self, waiting: WaitingAppend) -> None:
         """Offsets must increase from call to call."""
         self._ordered.append(waiting)
@@ -88,6 +91,9 @@ class FetchWaiters:
 
     def __len__(self) -> int:
         return len(self._waiters)
+
+    def __bool__(self) -> bool:
+        return bool(self._waiters)
 
     def add(self, waiter: Callable[[], None]) -> None:
         self._waiters[waiter] = None

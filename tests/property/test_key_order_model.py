@@ -105,7 +105,7 @@ class Model:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(examples(20)))
 def test_no_record_overtakes_and_no_key_is_stuck(seed, monkeypatch):
-    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
+    monkeypatch.setattr("broker.partition.run_table.PAGE_RUNS", 8)
     for module in ("key_reader", "key_scheduler"):
         monkeypatch.setattr(f"broker.shares.keys.{module}.KEYS_PER_STEP", 7)
     model = Model(seed)

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from broker.partition.api import AppendResult, CommandResult
 from broker.partition.copy_state import COPYING, PROMOTED, SEALED, CopyState
 from broker.partition.kept import Kept
-from broker.partition.runs import Run, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import Run
 from broker.partition.shares import Change, ShareCommand, Totals
 from broker.partition.state import Command, ExpireProducers, LogStart, decode_command, decode_state
 from broker.partition.tier_state import Span, TierState

@@ -197,7 +197,7 @@ class Model:
 @pytest.mark.parametrize("kind", TOPICS)
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in some(range(1, 10)))])
 def test_every_job_is_accounted_for(kind, seed, monkeypatch):
-    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
+    monkeypatch.setattr("broker.partition.run_table.PAGE_RUNS", 8)
     model = Model(kind, seed)
     steps = [model.produce] * 14 + [model.fetch] * 24 + [model.acknowledge] * 14 + [model.pause] * 8
     steps += [model.disconnect] * 3 + [model.elect] * 4 + [model.reset] * 2 + [model.expire]

@@ -9,7 +9,8 @@ from broker.backup.restore.topic.later.planning import expected_shift
 from broker.backup.restore.topic.later.positions import Joint, carried_over
 from broker.backup.restore.topic.saved_positions import Committed, SavedGroup
 from broker.metadata.records import Seam
-from broker.partition.runs import Run, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import Run
 from broker.partition.shares import LetterEvent, LetterEventKind, Progress
 from broker.settings.share_groups import LETTERS
 

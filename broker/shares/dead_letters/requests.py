@@ -15,7 +15,8 @@ from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
 from broker.shares.base.peers import PeerCall, called_back
 from broker.shares.base.topics import holds_letters, index_name, takes_letters
-from broker.shares.dead_letters.index import DeadLetterIndex, label_of
+from broker.shares.dead_letters.index import DeadLetterIndex
+from broker.shares.dead_letters.window import label_of
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.delivery.table import QueueTable
 from broker.shares.operators.job_requests import Spans, check_query, check_spans, checked_partition, position_answer, read_below

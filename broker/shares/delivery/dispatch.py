@@ -12,6 +12,7 @@ from chronik._kafka.sharing import Ending
 
 PASSED_RUNS_MAX = 20_000
 """New jobs pass at most so many ready retries. Only a queue with key order can have as many."""
+_UNKNOWN_ENDING = Ending.UNKNOWN.value
 
 
 class Dispatch:
@@ -150,7 +151,7 @@ class Dispatch:
         counts_calls = demand.calls.are_counted
         now_ms = self._queue.context.clock.now_ms()
         self._ledger.lock(demand.member, stop, now_ms + self._settings.lock_ms, demand.prefetches, counts_calls, now_ms)
-        self._delivery.acquired.append(Acquired(run.first, stop, run.deliveries + 1, run.ending if counts_calls else Ending.UNKNOWN.value))
+        self._delivery.acquired.append(Acquired(run.first, stop, run.deliveries + 1, run.ending if counts_calls else _UNKNOWN_ENDING))
         demand.records = room - count
         demand.taken += count
         if self._queue.lease is not None:

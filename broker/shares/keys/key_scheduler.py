@@ -47,11 +47,9 @@ Write = Callable[[Callable[[ErrorCode], None] | None], None]
 class KeyScheduler(Scheduler):
     """Chooses the jobs of a queue that become ready, by the turns and slots of their keys."""
 
-    rule: KeyRule
-
     def __init__(self, group: str, rule: KeyRule, ledger: Ledger, loader: Loader, intake: Intake, write: Write, wake: Callable[[], None]) -> None:
         super().__init__(ledger)
-        self.rule = rule
+        self.rule = self._rule = rule
         self.key_queues = LatestKeyQueues() if rule.keeps_latest else KeyQueues(rule.slots)
         self._outdated = OutdatedFinder(loader) if rule.keeps_latest else None
         self._group = group
@@ -106,7 +104,7 @@ class KeyScheduler(Scheduler):
 
     def is_urgent(self, taken: int, runs: int) -> bool:
         """The jobs that were just locked should free their slots soon if too few others can follow, or if busy keys scatter them."""
-        is_scattered = self.rule.slots == 1 and runs >= SCATTERED_RUNS
+        is_scattered = self._rule.slots == 1 and runs >= SCATTERED_RUNS
         return is_scattered or (not self._ledger.ready_count and self.key_queues.offered(taken) < taken)
 
     def _has_room(self, node_bytes: int) -> bool:
@@ -144,7 +142,7 @@ class KeyScheduler(Scheduler):
     def free_slots(self) -> None:
         """Free the slots of the jobs that have failed, and of those that have ended once that is committed."""
         returned = self._ledger.take_returned()
-        if not self.rule.keeps_order:
+        if not self._rule.keeps_order:
             for offsets in returned:
                 self.key_queues.take_back(offsets)
         ended = self._ledger.take_ended()
@@ -215,7 +213,7 @@ class KeyScheduler(Scheduler):
         """Take a step towards knowing the keys of all due jobs. Return None if that is done, or has to wait until keys have had their turns."""
         ledger = self._ledger
         is_needed = not self.key_queues.round_robin and not ledger.ready_count
-        look_cost_max = 10 * LOOK_COST if self.rule.keeps_latest else LOOK_COST
+        look_cost_max = 10 * LOOK_COST if self._rule.keeps_latest else LOOK_COST
         if not is_needed and self._look_cost >= look_cost_max:
             return None
         if ledger.waiting.earliest_ms <= wall_ms and ledger.ready_count < RUNS_PER_STEP:
@@ -237,11 +235,11 @@ class KeyScheduler(Scheduler):
         offset = max(self._scanned, self._loader.partition.log_start_offset)
         if offset >= self._ledger.end_offset:
             return NEVER
-        return self._ledger.waiting.first_in_turn(offset, with_delayed=self.rule.keeps_latest)
+        return self._ledger.waiting.first_in_turn(offset, with_delayed=self._rule.keeps_latest)
 
     def _scan(self, first: int) -> int:
         runs = [run for run in self._ledger.waiting.between(first, first + KEYS_PER_STEP) if not run.cause]
-        if not self.rule.keeps_latest:
+        if not self._rule.keeps_latest:
             runs = [run for run in runs if run.takes_turn]
         stop = runs[-1].stop
         if self._outdated is not None:
@@ -255,7 +253,7 @@ class KeyScheduler(Scheduler):
         for run in runs:
             start = max(run.first, first)
             own = keys[start - first : run.stop - first]
-            if run.due_ms and not self.rule.keeps_order:
+            if run.due_ms and not self._rule.keeps_order:
                 self.key_queues.announce(start, own)
             else:
                 self.key_queues.enter(start, own)

@@ -40,9 +40,8 @@ class KeyQueue:
     def __len__(self) -> int:
         return len(self.offsets) - self.start
 
-    def __lt__(self, other: KeyQueue) -> bool:
-        """Break a tie in a heap. A job can be in two key queues, if its batch was unreadable only once."""
-        return self.key < other.key
+    def __bool__(self) -> bool:
+        return len(self.offsets) > self.start
 
     @property
     def first(self) -> int:
@@ -83,6 +82,10 @@ class KeyQueue:
         self.start = 0
 
 
+Entry = tuple[int, bytes, KeyQueue]
+"""A key queue with its first offset. The key breaks a tie: a job can be in two key queues, if its batch was unreadable only once."""
+
+
 class RoundRobin:
     """Chooses the key queue whose turn it is.
 
@@ -90,9 +93,9 @@ class RoundRobin:
     """
 
     def __init__(self) -> None:
-        self._present: list[tuple[int, KeyQueue]] = []
+        self._present: list[Entry] = []
         """This heap has the key queues that may get a turn in this round, by their first offsets when they were listed."""
-        self._next: list[tuple[int, KeyQueue]] = []
+        self._next: list[Entry] = []
         """These wait for the next round."""
         self._number = 0
         self._turns_max = 1
@@ -102,17 +105,22 @@ class RoundRobin:
     def __len__(self) -> int:
         return len(self._present) + len(self._next)
 
+    def __bool__(self) -> bool:
+        return bool(self._present or self._next)
+
     def __iter__(self) -> Iterator[KeyQueue]:
-        return (queue for _, queue in chain(self._present, self._next))
+        for _, _, queue in chain(self._present, self._next):
+            yield queue
 
     def add(self, queue: KeyQueue) -> None:
         """List a key queue that has a job."""
         queue.is_listed = True
         has_had_its_turns = queue.round == self._number and queue.turns >= self._turns_max
+        entry = (queue.first, queue.key, queue)
         if has_had_its_turns or self._open_turns <= 0:
-            self._next.append((queue.first, queue))
+            self._next.append(entry)
         else:
-            heappush(self._present, (queue.first, queue))
+            heappush(self._present, entry)
 
     def pop(self, wanted: int, slots: int) -> KeyQueue | None:
         """Return the next key queue. The response may get `wanted` jobs, and `slots` of them from one key."""
@@ -120,7 +128,7 @@ class RoundRobin:
             if not self._next:
                 return None
             self._begin(min(max(wanted // RECORDS_PER_TURN, 1), slots, TURNS_MAX))
-        queue = heappop(self._present)[1]
+        queue = heappop(self._present)[2]
         queue.is_listed = False
         queue.turns = queue.turns + 1 if queue.round == self._number else 1
         queue.round = self._number
@@ -139,6 +147,6 @@ class RoundRobin:
         self._open_turns = max(count * self._turns_max // 2, count * turns_of_each)
 
     def _close(self) -> None:
-        self._next += [entry for entry in self._present if entry[1].round == self._number]
-        self._present = [entry for entry in self._present if entry[1].round != self._number]
+        self._next += [entry for entry in self._present if entry[2].round == self._number]
+        self._present = [entry for entry in self._present if entry[2].round != self._number]
         heapify(self._present)

@@ -13,9 +13,8 @@ from broker.shares.state.ledger import Ledger
 class Scheduler:
     """Makes every due job ready, the lowest offset first. It ignores keys, so most of its methods have nothing to do."""
 
-    rule: KeyRule | None = None
-
     def __init__(self, ledger: Ledger) -> None:
+        self.rule: KeyRule | None = None
         self.key_queues = KeyQueues()
         """They stay empty unless jobs are scheduled by key."""
         self._ledger = ledger

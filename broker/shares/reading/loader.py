@@ -71,7 +71,7 @@ class _Opening:
 
     def run(self) -> None:
         try:
-            self.result = OpenBatch(self._batch, bytes(self._expand(self._codec, self._batch[HEADER_BYTES:])))
+            self.result = OpenBatch.of(self._batch, bytes(self._expand(self._codec, self._batch[HEADER_BYTES:])))
         except KafkaError:
             self.postponed = True
         except (CompressionError, IndexError, ValueError):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from copy import copy
 
 from chronik._jobs.queries import KEY_BYTES_MAX, short_key
 from chronik._kafka.records.batch import CODEC_MASK, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
@@ -21,21 +20,27 @@ NO_KEY = bytes(KEY_BYTES_MAX + 1)
 class OpenBatch:
     """A batch whose records can be taken one by one. Record `n` has the offset `offsets[n]`."""
 
-    def __init__(self, batch: Buffer, records: bytes) -> None:
-        """Index `records`, which are those of `batch`, decompressed. Raises IndexError or ValueError if they are malformed."""
-        self._header = HEADER.unpack_from(batch)
-        first, span, count = self._header[0], self._header[6] + 1, self._header[12]
+    def __init__(self, header: tuple[int, ...], records: bytes, positions: array[int], offsets: Sequence[int]) -> None:
+        self._header = header
         self._data = records
         self._records = memoryview(records)
-        self._positions = array("I", record_positions(records, count))
-        self.offsets: Sequence[int] = range(first, first + span)
-        self._has_gaps = count != span
-        if self._has_gaps:
-            deltas = [_offset_delta(records, position) for position in self._positions[:-1]]
-            if deltas != sorted(set(deltas)) or deltas[-1] >= span:
-                raise ValueError("the offsets of the records do not match their batch")
-            self.offsets = array("q", [first + delta for delta in deltas])
-        self.size_bytes = len(records) + 12 * count
+        self._positions = positions
+        self.offsets = offsets
+        self._has_gaps = not isinstance(offsets, range)
+        self.size_bytes = len(records) + 12 * len(offsets)
+
+    @staticmethod
+    def of(batch: Buffer, records: bytes) -> OpenBatch:
+        """Index `records`, which are those of `batch`, decompressed. Raises IndexError or ValueError if they are malformed."""
+        header = HEADER.unpack_from(batch)
+        first, span, count = header[0], header[6] + 1, header[12]
+        positions = array("I", record_positions(records, count))
+        if count == span:
+            return OpenBatch(header, records, positions, range(first, first + span))
+        deltas = [_offset_delta(records, position) for position in positions[:-1]]
+        if deltas != sorted(set(deltas)) or deltas[-1] >= span:
+            raise ValueError("the offsets of the records do not match their batch")
+        return OpenBatch(header, records, positions, array("q", [first + delta for delta in deltas]))
 
     def next_offset(self, offset: int) -> int:
         """Return the first offset from `offset` on that has a record, or else the end of the batch."""
@@ -62,13 +67,8 @@ class OpenBatch:
         stop = bisect_right(self._positions, start + bytes_max) - 1
         if stop == place:
             return None
-        part = copy(self)
-        part._data = self._data[start : self._positions[stop]]
-        part._records = memoryview(part._data)
-        part._positions = array("I", map(start.__rsub__, self._positions[place : stop + 1]))
-        part.offsets = self.offsets[place:stop]
-        part.size_bytes = len(part._data) + 12 * (stop - place)
-        return part
+        positions = array("I", map(start.__rsub__, self._positions[place : stop + 1]))
+        return OpenBatch(self._header, self._data[start : self._positions[stop]], positions, self.offsets[place:stop])
 
     def keys(self, first: int, stop: int) -> list[bytes | None]:
         """Return the key at each offset, or None where there is no record. Raises IndexError or ValueError if a record is malformed."""

@@ -12,7 +12,8 @@ from itertools import islice
 from operator import attrgetter
 
 from broker.partition.kept import ALL_KEPT, Kept
-from broker.partition.runs import Run, Section
+from broker.partition.run_table import Section
+from broker.partition.runs import Run
 from broker.shares.state.ledger import Ledger
 from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, Soonest, exception_of, is_named
 from chronik._kafka.sharing import Ending

@@ -12,7 +12,7 @@ from functools import partial
 from heapq import merge
 
 from broker.partition.kept import Kept
-from broker.partition.runs import RunTable
+from broker.partition.run_table import RunTable
 from broker.partition.state import encode_command
 from broker.shares.base.peers import called_back
 from broker.shares.delivery.partition_queues import PartitionQueues

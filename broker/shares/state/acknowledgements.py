@@ -18,6 +18,7 @@ EVENTS = {
     Verdict.BEGIN: "renewed",
 }
 """The metrics use these labels for the verdicts."""
+_VERDICTS = {verdict.value: verdict for verdict in Verdict}
 
 
 class Acknowledgement(NamedTuple):
@@ -71,6 +72,6 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
             if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
-            found.append(Acknowledgement(first, stop, Verdict(kind), batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late))
+            found.append(Acknowledgement(first, stop, _VERDICTS[kind], batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late))
             first = stop
     return found

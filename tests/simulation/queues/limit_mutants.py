@@ -22,7 +22,7 @@ def _one_place_too_many():
 def _oldest_first():
     def add(round_robin, line):
         line.is_listed = True
-        heappush(round_robin._present, (line.first, line))
+        heappush(round_robin._present, (line.first, line.key, line))
 
     return [(RoundRobin, "add", add)]
 

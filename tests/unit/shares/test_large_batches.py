@@ -78,6 +78,7 @@ def test_a_slow_member_serves_its_other_partitions_before_a_large_batch_is_used_
     assert served[1] >= 2
 
 
+@pytest.mark.interpreted("replaces a function of the loader")
 def test_a_search_that_must_wait_gives_up_its_turn(bench, monkeypatch):
     refused = []
 

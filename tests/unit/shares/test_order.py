@@ -72,9 +72,9 @@ def test_long_and_empty_keys_are_keys():
 
 def test_keys_are_found_in_a_compacted_batch():
     batch = build_batch([Record(0, 1 << 9 * place, b"%d" % place, b"v" * 100 * place) for place in range(4)])
-    whole = OpenBatch(batch, bytes(batch[HEADER_BYTES:]))
+    whole = OpenBatch.of(batch, bytes(batch[HEADER_BYTES:]))
     thinned = whole.build([whole.take(offset, 1, 1000)[0] for offset in (1, 3)], 2, 4)
-    assert OpenBatch(thinned, bytes(thinned[HEADER_BYTES:])).keys(0, 4) == [None, b"1", None, b"3"]
+    assert OpenBatch.of(thinned, bytes(thinned[HEADER_BYTES:])).keys(0, 4) == [None, b"1", None, b"3"]
 
 
 def test_a_retry_keeps_its_place_also_under_a_new_leader():
@@ -317,6 +317,7 @@ def test_beyond_the_limit_health_names_the_key_by_a_record(limits, monkeypatch, 
 
 
 @pytest.mark.parametrize(("error", "first"), [(KafkaError(ErrorCode.REQUEST_TIMED_OUT), []), (CompressionError("too large"), [0, 1])])
+@pytest.mark.interpreted("replaces a method of the loader")
 def test_a_busy_node_waits_for_the_keys_and_an_unreadable_batch_is_reported(error, first, monkeypatch):
     def refuse(*_):
         raise error

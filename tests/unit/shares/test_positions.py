@@ -6,10 +6,11 @@ from random import Random
 import msgspec
 import pytest
 
-from broker.partition import runs as runs_module
+from broker.partition import run_table
 from broker.partition.kept import Kept
 from broker.partition.positions import Stored, effect_of, reset_to, unread_from, without_jobs
-from broker.partition.runs import Run, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import Run
 from broker.partition.shares import LetterEvent, LetterEventKind, PackedProgress, Progress, Totals
 from broker.shares.operators import positions
 from chronik._jobs.delays import DELIVER_AT
@@ -49,7 +50,7 @@ def random_log(random):
 
 @pytest.fixture
 def random(monkeypatch):
-    monkeypatch.setattr(runs_module, "PAGE_RUNS", 4)
+    monkeypatch.setattr(run_table, "PAGE_RUNS", 4)
     return Random(1)
 
 

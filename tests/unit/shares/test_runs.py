@@ -6,7 +6,8 @@ from random import Random
 import msgspec
 import pytest
 
-from broker.partition.runs import NEVER, Run, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import NEVER, Run
 from broker.partition.shares import PREFIX, ShareLog, decode_share_command
 from chronik._base.errors import DamageError
 from chronik._kafka.sharing import FAILURES_MAX
@@ -15,7 +16,7 @@ from tests.examples import examples
 
 @pytest.mark.parametrize("seed", range(examples(3)))
 def test_pages_agree_with_a_dictionary(seed, monkeypatch):
-    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
+    monkeypatch.setattr("broker.partition.run_table.PAGE_RUNS", 8)
     random, table, plain = Random(seed), RunTable(), {}
     for step in range(1200):
         first, cause = 10 * random.randrange(60), random.choice((0, 0, 0, 1, 2))
@@ -71,7 +72,7 @@ def test_earlier_versions_skip_the_ending_of_a_run():
 
 @pytest.mark.parametrize("seed", range(examples(3)))
 def test_runs_that_are_cut_or_resized_agree_with_their_records(seed, monkeypatch):
-    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 8)
+    monkeypatch.setattr("broker.partition.run_table.PAGE_RUNS", 8)
     random, table, plain = Random(seed), RunTable(), {}
     kinds = [{}, {}, {"due_ms": 5}, {"due_ms": 9, "deliveries": 2, "failure": "OSError"}, {"cause": 1}, {"ending": 2}]
     for first in range(0, 600, 50):

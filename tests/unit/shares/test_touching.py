@@ -123,7 +123,7 @@ def act(bench, model, member, random):
 
 @pytest.mark.parametrize("seed", range(max(examples(4), 2)))
 def test_lists_and_actions_agree_with_a_model(seed, monkeypatch):
-    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 4)
+    monkeypatch.setattr("broker.partition.run_table.PAGE_RUNS", 4)
     monkeypatch.setattr("broker.shares.reports.job_scan.SECTIONS_MAX", 3)
     monkeypatch.setattr("broker.shares.reports.job_scan.TALLIES_MAX", 5)
     monkeypatch.setattr("broker.shares.state.ledger.HEADLINES_MAX", 3)
@@ -150,7 +150,7 @@ def test_lists_and_actions_agree_with_a_model(seed, monkeypatch):
 
 
 def test_a_leader_sends_only_the_jobs_that_are_due_first(monkeypatch):
-    monkeypatch.setattr("broker.partition.runs.PAGE_RUNS", 4)
+    monkeypatch.setattr("broker.partition.run_table.PAGE_RUNS", 4)
     bench = Bench()
     minutes = Random(1).sample(range(50), 50)
     bench.produce(50, {offset: [(DELIVER_AT, b"%d" % (bench.wall_ms + DAY_MS + 60_000 * minute))] for offset, minute in enumerate(minutes)})

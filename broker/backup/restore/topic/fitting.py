@@ -11,7 +11,7 @@ from broker.backup.restore.topic.effects import Effects
 from broker.backup.restore.topic.saved_positions import Place, SavedGroup
 from broker.partition.kept import Kept
 from broker.partition.positions import Effect, Stored, effect_of, unfinished_count
-from broker.partition.runs import RunTable
+from broker.partition.run_table import RunTable
 from broker.partition.shares import Progress
 
 

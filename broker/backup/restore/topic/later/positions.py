@@ -14,7 +14,8 @@ from broker.backup.restore.topic.later.planning import expected_shift
 from broker.backup.restore.topic.saved_positions import Committed, SavedGroup
 from broker.metadata.records import Later, Seam
 from broker.partition.positions import Effect, Stored, effect_of, unfinished_count
-from broker.partition.runs import NEVER, RunTable
+from broker.partition.run_table import RunTable
+from broker.partition.runs import NEVER
 from broker.partition.shares import HISTORY_MAX, LetterEvent, LetterEventKind, Progress
 from broker.settings.share_groups import LETTERS
 
