@@ -25,6 +25,8 @@ PREFIX = b"\x93\x01\x03"
 SEGMENTS_MAX = 10_000
 CHANGES_BYTES_MIN = 2048
 """The whole state is written again when the changes since the last one are larger than it, and than this."""
+RUN_BYTES = 16
+"""A run counts for at least so many bytes of the state, as it does in a change. Its page may be much smaller, but every replica must unpack it."""
 HISTORY_MAX = 5_000
 """A group keeps so many events, and forgets the oldest."""
 
@@ -272,7 +274,10 @@ class ShareLog:
         self._proposed += 1
         whole = self._room_bytes <= 0
         payload = encode_share_command(self.writer.next_command(self._proposed, whole))
-        self._room_bytes = max(len(payload), CHANGES_BYTES_MIN) if whole else self._room_bytes - len(payload)
+        if whole:
+            self._room_bytes = max(len(payload), RUN_BYTES * self.run_count(), CHANGES_BYTES_MIN)
+        else:
+            self._room_bytes -= len(payload)
         return payload
 
     def depose(self) -> None:
