@@ -135,7 +135,10 @@ def _key_and_headers(records: bytes, at: int, stop: int) -> tuple[bytes, bytes]:
     key_stop = at + (length >> 1)
     key = short_key(records[at:key_stop])
     length, at = unsigned(records, key_stop)
-    return key, records[at if length & 1 else at + (length >> 1) : stop]
+    value_stop = at if length & 1 else at + (length >> 1)
+    if value_stop > stop:
+        raise ValueError("a value is longer than its record")
+    return key, records[value_stop:stop]
 
 
 def _offset_delta(records: bytes, position: int) -> int:

@@ -1,5 +1,7 @@
 """Groups with share.key.order.enable. A record's key is one letter of a text, and "-" is no key."""
 
+from random import Random
+
 import pytest
 
 from broker.partition.commands import CommandQueue
@@ -15,6 +17,7 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.compression import CompressionError
 from chronik._kafka.records.reader import Record, read_batches
 from chronik._kafka.sharing import RECLAIM_MS, Verdict
+from tests.examples import examples
 from tests.unit.shares.bench import Bench, Member
 from tests.unit.shares.test_prefetching import Worker
 
@@ -75,6 +78,29 @@ def test_keys_are_found_in_a_compacted_batch():
     whole = OpenBatch.of(batch, bytes(batch[HEADER_BYTES:]))
     thinned = whole.build([whole.take(offset, 1, 1000)[0] for offset in (1, 3)], 2, 4)
     assert OpenBatch.of(thinned, bytes(thinned[HEADER_BYTES:])).keys(0, 4) == [None, b"1", None, b"3"]
+
+
+def test_a_value_that_is_longer_than_its_record_is_malformed():
+    batch = build_batch([Record(0, 0, b"k", b"vvvv"), Record(1, 0, b"j", bytes(60))])
+    records = bytes(batch[HEADER_BYTES:]).replace(b"\x08vvvv", b"\x28vvvv")
+    with pytest.raises(ValueError, match="longer than its record"):
+        OpenBatch.of(batch, records).keys_and_headers(0, 2)
+
+
+@pytest.mark.parametrize("seed", range(examples(10)))
+def test_damaged_records_raise_only_the_errors_that_callers_catch(seed):
+    random = Random(seed)
+    batch = build_batch([Record(0, 0, b"%d" % place, bytes(place), [("name", b"value")]) for place in range(8)])
+    refused = 0
+    for _ in range(300):
+        records = bytearray(batch[HEADER_BYTES:])
+        records[random.randrange(len(records))] = random.randrange(256)
+        try:
+            opened = OpenBatch.of(batch, bytes(records))
+            assert len(opened.keys(0, 8)) == len(opened.keys_and_headers(0, 8)) == 8
+        except (IndexError, ValueError):
+            refused += 1
+    assert 0 < refused < 300
 
 
 def test_a_retry_keeps_its_place_also_under_a_new_leader():
