@@ -86,6 +86,12 @@ def read_batch(batch: Buffer, max_bytes: int = DEFAULT_MAX_DECOMPRESSED_BYTES) -
 
 def read_batches(records: Buffer, max_bytes: int = DEFAULT_MAX_DECOMPRESSED_BYTES) -> Iterator[Record]:
     """Yield the records of consecutive batches, as a fetch returns them. A truncated batch at the end is ignored."""
+    for batch in split_batches(records):
+        yield from read_batch(batch, max_bytes)
+
+
+def split_batches(records: Buffer) -> Iterator[memoryview]:
+    """Yield each whole batch of a fetch, without a look at its records. Raises RecordError."""
     view = memoryview(records)
     position = 0
     while len(view) - position >= HEADER_BYTES:
@@ -94,7 +100,7 @@ def read_batches(records: Buffer, max_bytes: int = DEFAULT_MAX_DECOMPRESSED_BYTE
             raise RecordError(f"batch of {size} bytes")
         if size > len(view) - position:
             return
-        yield from read_batch(view[position : position + size], max_bytes)
+        yield view[position : position + size]
         position += size
 
 

@@ -10,7 +10,8 @@ from chronik._kafka.client.errors import LeaderRefusedError, RefusedError, check
 from chronik._kafka.client.sharing.channels import Channel
 from chronik._kafka.client.sharing.holdings import Job, TopicIdPartition
 from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
-from chronik._kafka.records.reader import Record, RecordError, read_batches
+from chronik._kafka.protocol.primitives import Buffer
+from chronik._kafka.records.reader import Record, RecordError, read_batch, split_batches
 from chronik._kafka.sharing import CLOSE, EPOCH_MAX, OPEN, PREFETCH, CallRules, Verdict
 
 WAIT_MS = 500
@@ -173,15 +174,26 @@ def _refusal(action: str, source: TopicIdPartition, code: int, message: str | No
     return LeaderRefusedError(f"{action} records of {source.topic}-{source.number}", code, message)
 
 
+def _readable_records(batches: Buffer) -> tuple[dict[int, Record], bool]:
+    """Return the records by offset, and whether these are all. An unreadable batch does not affect those after it."""
+    records: dict[int, Record] = {}
+    are_all_readable = True
+    try:
+        for batch in split_batches(batches):
+            try:
+                for record in read_batch(batch):
+                    records[record.offset] = record
+            except RecordError:
+                are_all_readable = False
+    except RecordError:
+        are_all_readable = False
+    return records, are_all_readable
+
+
 def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterator[Job]:
     """An offset without a readable record gets its final verdict at once."""
-    records: dict[int, Record] = {}
-    without_record = Verdict.GAP
-    try:
-        for record in read_batches(result.records or b""):
-            records[record.offset] = record
-    except RecordError:
-        without_record = Verdict.REJECT
+    records, are_all_readable = _readable_records(result.records or b"")
+    without_record = Verdict.GAP if are_all_readable else Verdict.REJECT
     now_s = monotonic()
     for acquired in result.acquired_records:
         for offset in range(acquired.first_offset, acquired.last_offset + 1):
