@@ -7,12 +7,14 @@ versions of some libraries. Two routes are left out, because they wait for somet
 from __future__ import annotations
 
 import argparse
+import os
 import subprocess
 import sys
 import tempfile
 import venv
 from pathlib import Path
 
+from admin_api.server import HEAD_BYTES_MAX
 from tests.conformance.kafka_python import CACHE
 from tests.integration.support import make_topic
 from tests.processes import ProcessCluster
@@ -22,6 +24,7 @@ WAITING = ("/admin/trace", "/admin/cluster/add-learner")
 CONNECTING = ("/admin/mirrors",)
 """The node would connect to random addresses."""
 REQUEST_TIMEOUT_S = 60
+HOOKS = {"SCHEMATHESIS_HOOKS": str(Path(__file__).with_name("admin_api_hooks.py")), "QUERY_BYTES_MAX": str(HEAD_BYTES_MAX)}
 
 
 def install() -> Path:
@@ -45,7 +48,7 @@ def main() -> int:
         command: list[str | Path] = [program, "run", f"http://127.0.0.1:{cluster.nodes[1].admin}/openapi.json", "--checks", "not_a_server_error"]
         for path in (*WAITING, *CONNECTING):
             command += ["--exclude-path", path]
-        code = subprocess.run([*command, "--request-timeout", str(REQUEST_TIMEOUT_S), *more], check=False).returncode
+        code = subprocess.run([*command, "--request-timeout", str(REQUEST_TIMEOUT_S), *more], env=os.environ | HOOKS, check=False).returncode
         print(*cluster.surprises(), sep="\n")
         return code or int(bool(cluster.surprises()))
 
