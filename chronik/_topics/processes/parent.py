@@ -213,6 +213,8 @@ class Parent:
 
     def _reap_orphans(self) -> None:
         """The first process of a container inherits keepers and the children of handlers. They would stay as zombies."""
+        if sys.platform != "linux":
+            return
         own = {child.process.pid for child in self._children}
         with suppress(ChildProcessError):
             while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) and ended.si_pid not in own:
