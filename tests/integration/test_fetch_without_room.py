@@ -31,7 +31,7 @@ def counted(self, request):
     handle(self, request)
 
 def logged(self, request, context, throttle_ms):
-    print("no room:", "incremental" if context.incremental else "full", flush=True)
+    print("no room: incremental" if context.incremental else "no room: full", flush=True)
     return empty(self, request, context, throttle_ms)
 
 fetch.OPEN_BYTES = 1

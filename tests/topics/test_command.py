@@ -21,7 +21,7 @@ jobs = chronik.Topic("jobs", str)
 
 @jobs.handler(group="workers", concurrency=1, attempts=2)
 def work(job):
-    print("began", job)
+    print(f"began {job}")
     if job == "crash":
         os._exit(9)
     if job == "fork":
@@ -32,11 +32,11 @@ def work(job):
         child.join()
     while job == "long" and not os.path.exists("go"):
         time.sleep(0.02)
-    print("did", job)
+    print(f"did {job}")
 
 @jobs.handler(group="others")
 def other(job):
-    print("other", job)
+    print(f"other {job}")
 """
 jobs = chronik.Topic("jobs", str)
 
@@ -153,7 +153,7 @@ def test_reload_runs_the_new_code_also_after_a_mistake(kafka, folder):
             wait_for_text(kafka, folder / "log", "did first")
             (folder / "shop.py").write_text("def (")
             wait_for_text(kafka, folder / "log", "SyntaxError")
-            (folder / "shop.py").write_text(SHOP.replace('"did"', '"finished"'))
+            (folder / "shop.py").write_text(SHOP.replace("did {job}", "finished {job}"))
             jobs.send("second")
             wait_for_text(kafka, folder / "log", "finished second")
             (child,) = psutil.Process(process.pid).children()

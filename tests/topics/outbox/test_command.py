@@ -141,7 +141,7 @@ def test_a_relay_that_cannot_reach_the_cluster_gives_way(kafka, shop, tmp_path):
 
 def test_it_runs_beside_handlers(kafka, tmp_path):
     shop = Shop(f"sqlite:///{tmp_path}/shop.db")
-    (tmp_path / "app.py").write_text("import chronik\n@chronik.Topic('texts', str).handler(group='a')\ndef show(text): print('got', text)\n")
+    (tmp_path / "app.py").write_text("import chronik\n@chronik.Topic('texts', str).handler(group='a')\ndef show(text): print(f'got {text}')\n")
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "app", "--reload", "--outbox", "sqlite:///shop.db") as process:
         try:
             shop.send(texts, ["hello"])

@@ -17,7 +17,7 @@ calls = []
 @api.task
 def note(*args, **kwargs):
     calls.append((args, kwargs))
-    print("noted", *args)
+    print(" ".join(map(str, ["noted", *args])))
 
 
 @api.task(queue_name="mail", takes_context=True)
