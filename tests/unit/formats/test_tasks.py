@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from taskiq import InMemoryBroker, TaskiqMessage
 
 from chronik._formats.json_jobs import containing
 from chronik._formats.tasks import task_of
@@ -37,8 +36,9 @@ def test_another_value_makes_no_task_of_django(value):
 
 
 def test_a_task_of_taskiq_has_its_name_id_and_arguments():
-    message = TaskiqMessage(task_id="17", task_name="shop:mail", labels={}, args=["jürgen"], kwargs={})
-    stored = record()._replace(value=InMemoryBroker().formatter.dumps(message).message)
+    taskiq = pytest.importorskip("taskiq")
+    message = taskiq.TaskiqMessage(task_id="17", task_name="shop:mail", labels={}, args=["jürgen"], kwargs={})
+    stored = record()._replace(value=taskiq.InMemoryBroker().formatter.dumps(message).message)
     assert task_of(stored, 100) == {"name": "shop:mail", "id": "17", "args": "('jürgen',)", "kwargs": "{}", "eta": "", "retries": 0}
     assert [containing(text)(stored) for text in ("JÜR", "p:ma", "labels")] == [True, True, False]
 
