@@ -73,6 +73,20 @@ def _long_waits_of_test_clusters(request):
         yield
 
 
+@pytest.fixture(scope="module")
+def shared_kafka():
+    """The plugin's fixture, but for one file. While a test cluster runs, topics use it instead of the nodes that a later file starts."""
+    with Cluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def shared_kafka_cluster():
+    """Like `shared_kafka`, with three nodes."""
+    with Cluster(3) as cluster:
+        yield cluster
+
+
 @pytest.fixture(scope="session")
 def wheel() -> Path:
     """The wheel of these sources with compiled modules. Nodes and tests of this checkout can then use them (CHRONIK_COMPILED=1)."""

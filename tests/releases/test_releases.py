@@ -7,14 +7,12 @@ from importlib.util import find_spec
 from itertools import pairwise
 from operator import itemgetter
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 from confluent_kafka.admin import AdminClient, ConfigResource
 from kombu import Queue
 
 from broker.metadata.levels import FEATURE_LEVEL, RELEASES
-from chronik._cluster import redirection
 from tests.integration.support import ADMIN, make_topic, settle_leaders
 from tests.processes import ROOT, ProcessCluster, wait_until
 from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, celery_tasks, names, stored
@@ -107,7 +105,6 @@ def check_kept_backups(cluster):
     assert additions_0_4.values_of(cluster, "drafts") == additions_0_4.DRAFTS
 
 
-@patch.object(redirection, "active", [])  # a shared broker may run
 def check_celery(cluster):
     """A consumer gets only the tasks that waited, and a caller finds the stored binding."""
     with celery_tasks.app_of(cluster.bootstrap) as app, app.connection() as connection:

@@ -8,7 +8,6 @@ import httpx
 import pytest
 
 import chronik
-from chronik._cluster import redirection
 from chronik._jobs.client import letters
 from chronik._jobs.client.unfinished import Selection
 from chronik._kafka.client.producing.producer import Producer
@@ -122,8 +121,7 @@ def test_retries_and_resent_letters_keep_the_id(kafka, copies):
 
 
 @pytest.mark.slow
-def test_the_console_resends_a_record_with_its_id_and_edits_it_without(tmp_path, monkeypatch):
-    monkeypatch.setattr(redirection, "active", [])  # a shared broker may run
+def test_the_console_resends_a_record_with_its_id_and_edits_it_without(tmp_path):
     with ProcessCluster(tmp_path, 1, jobs.ENVIRONMENT) as cluster, jobs.client_of(cluster) as client, Producer(client) as producer:
         texts = chronik.Topic("texts", str, url=f"chronik://{cluster.bootstrap}")
         texts.send("own")

@@ -13,7 +13,6 @@ from contextlib import ExitStack
 import pytest
 
 import chronik
-from chronik._cluster import redirection
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conditions import WAIT_S
@@ -82,8 +81,7 @@ class Scene:
         time.sleep(1.5)
 
 
-def test_attempts_hold_where_one_node_has_a_lower_default(tmp_path, monkeypatch):
-    monkeypatch.setattr(redirection, "active", [])  # a shared broker may run
+def test_attempts_hold_where_one_node_has_a_lower_default(tmp_path):
     done = []
 
     async def handle_all():
@@ -106,8 +104,7 @@ def test_attempts_hold_where_one_node_has_a_lower_default(tmp_path, monkeypatch)
         assert sorted(done) == list(range(30)) and not list(chronik.Topic("dlq.workers", int, url=cluster.bootstrap).read())
 
 
-def test_the_librarys_topics_have_three_replicas_also_while_a_node_is_away(tmp_path, monkeypatch):
-    monkeypatch.setattr(redirection, "active", [])
+def test_the_librarys_topics_have_three_replicas_also_while_a_node_is_away(tmp_path):
     cluster = ProcessCluster(tmp_path, 3)
     for node in cluster.nodes.values():
         del node.environment["CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR"]
