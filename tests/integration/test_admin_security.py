@@ -1,5 +1,6 @@
 """TLS, users and the audit log on the HTTP ports of real nodes."""
 
+import asyncio
 import io
 import json
 import tarfile
@@ -7,8 +8,8 @@ from contextlib import ExitStack
 
 import httpx
 import pytest
+from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidStatus
-from websockets.sync.client import connect
 
 from benchmarks.ports import free_base
 from cli.certificates import folder
@@ -125,12 +126,18 @@ def test_plain_http_serves_only_probes(secured):
     assert [secured.node.get(f"/health/{probe}")[0] for probe in ("live", "ready", "startup")] == [200] * 3
     for path in ("/metrics", "/live", "/admin/users"):
         assert httpx.get(f"http://{address}{path}", headers=TOKEN, trust_env=False).json()["message"] == "this port needs TLS"
-    with pytest.raises(InvalidStatus, match="401"):
-        connect(f"ws://{address}/live", additional_headers=TOKEN)
-    with connect(f"wss://{address}/live", ssl=secured.context(), additional_headers=TOKEN, open_timeout=60) as live:
-        assert live.ping().wait(60)
     assert "check --tls-ca" in secured.ctl(f"nodes --admin https://{address}")
     assert secured.ask("/admin/cluster/reassign", ["x" * (2 << 20)], headers=TOKEN).status_code == 413
+
+
+async def test_the_live_feed_needs_tls(secured):
+    """The blocking client of websockets uses its TLS socket in two threads, and now and then loses the connection."""
+    address = f"127.0.0.1:{secured.node.admin}"
+    with pytest.raises(InvalidStatus, match="401"):
+        await connect(f"ws://{address}/live", additional_headers=TOKEN, open_timeout=60)
+    async with connect(f"wss://{address}/live", ssl=secured.context(), additional_headers=TOKEN, open_timeout=60) as live:
+        pong = await live.ping()
+        await asyncio.wait_for(pong, 60)
 
 
 def test_a_node_collects_diagnostics_over_tls(secured):
