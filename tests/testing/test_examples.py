@@ -108,6 +108,18 @@ def test_shared(shared_kafka):
     assert "1 passed, 1 error" in shown and "the mark chronik cannot change shared_kafka" in shown
 
 
+def test_shared_brokers_keep_their_records_from_one_file_to_the_next(project: Path, installed: Path) -> None:
+    test = """
+def test_shared(shared_kafka, shared_kafka_cluster):
+    assert (shared_kafka.nodes, shared_kafka_cluster.nodes) == (1, 3)
+    assert shared_kafka.produce("orders", "tea") == {offset}
+    assert shared_kafka_cluster.produce("orders", "tea") == {offset}
+"""
+    (project / "test_first.py").write_text(test.format(offset=0))
+    (project / "test_second.py").write_text(test.format(offset=1))
+    assert "2 passed" in run_pytest(project, installed, "test_first.py", "test_second.py")
+
+
 def test_xdist_workers_have_separate_brokers(project: Path, installed: Path) -> None:
     pytest.importorskip("xdist")
     test = """
