@@ -60,6 +60,7 @@ class Operator:
         self.offsets: dict[Sent, int] = {}
         self.positions = [0] * PARTITIONS
         self.handled: set[Sent] = set()
+        self.unconfirmed: set[Sent] = set()
         self.disk_mib = DISK_MIB
         self.check()
         self.back_up()
@@ -310,21 +311,42 @@ class Operator:
         consumer.commit(offsets=[TopicPartition(TOPIC, *one) for one in enumerate(self.positions)], asynchronous=False)
 
     def check_queue(self) -> None:
+        """A preferred leader may return at any time. Locks end with their leader, so a job whose verdict was refused may come again."""
         waiting = self.present - self.handled
         settings = {"bootstrap.servers": self.cluster.bootstrap, "group.id": "workers", "log_level": 0, "fetch.wait.max.ms": 20}
+        wrong: list[str] = []
+        refused_partitions: set[int] = set()
 
         def has_all() -> bool:
-            for job in worker.poll(0.05):
-                assert job.error() is None, job.error()
-                assert sent(job) in waiting, f"the queue got {sent(job)} at offset {job.offset()}, which is no unfinished job"
-                waiting.remove(sent(job))
-                self.handled.add(sent(job))
-            return not waiting
+            jobs = list(worker.poll(0.05))
+            for job in jobs:
+                if job.error() is not None:
+                    wrong.append(f"the queue got {job.error()}")
+                elif sent(job) in waiting:
+                    waiting.remove(sent(job))
+                    self.handled.add(sent(job))
+                elif sent(job) not in self.unconfirmed:
+                    wrong.append(f"the queue got {sent(job)} at offset {job.offset()}, which is no unfinished job")
+            if jobs and not wrong:
+                refused = {one.partition for one, error in worker.commit_sync(WAIT_S).items() if error}
+                self.unconfirmed |= {sent(job) for job in jobs if job.partition() in refused}
+                refused_partitions.update(refused)
+            return bool(wrong) or not waiting
 
+        def has_new_leaders() -> bool:
+            now = self.leader_epochs()
+            return all(now[number] > epochs[number] for number in refused_partitions)
+
+        epochs = self.leader_epochs()
         with closing(ShareConsumer(settings)) as worker:
             worker.subscribe([TOPIC])
             wait_until("the jobs", has_all)
-            assert not any(worker.commit_sync(WAIT_S).values())
+        assert not wrong
+        wait_until("a change of leader that explains each refused verdict", has_new_leaders)
+
+    def leader_epochs(self) -> dict[int, int]:
+        with Client(parse_servers(self.cluster.bootstrap), WAIT_S) as client:
+            return {one.partition_index: one.leader_epoch for one in client.topic(TOPIC).partitions}
 
 
 SHORT = ["back_up", "delete_records", "keep_twice", "skip_a_span_with_a_kill", "fill_all_disks"]
