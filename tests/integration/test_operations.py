@@ -154,6 +154,25 @@ def test_a_stopped_node_is_removed_and_a_running_one_is_not(own_cluster: Process
     assert (code, body["error"]) == (409, "not_joined") and "ConnectionRefused" in body["message"] and "seed_nodes" in body["hint"]
 
 
+def test_a_lost_node_is_removed_as_soon_as_the_majority_is_back(own_cluster):
+    """The metadata has its leader before some partitions have theirs."""
+    make_topic(own_cluster, "orders", 24)
+    wait_until_in_sync(own_cluster)
+    one, lost, back = own_cluster.nodes.values()
+    lost.kill()
+    back.kill()
+    wait_until("the lost quorum", lambda: "quorum not reached: got 1/" in one.get("/health")[1])
+    back.start()
+    responses = []
+
+    def has_quorum():
+        responses.append(post(one, "/admin/cluster/remove", node_id=lost.node))
+        return responses[-1][1].get("error") != "no_leader"
+
+    wait_until("a leader of the metadata", has_quorum)
+    assert responses[-1] == (200, {"node_id": lost.node, "state": "removed", "partitions_assigned": 24})
+
+
 def test_without_a_quorum_changes_are_refused_with_the_count(own_cluster: ProcessCluster) -> None:
     wait_until_in_sync(own_cluster)
     one, *others = own_cluster.nodes.values()

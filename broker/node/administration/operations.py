@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from broker.io.log_levels import current_levels, parse_levels, set_levels, why_without_effect
+from broker.metadata.image import PartitionImage
 from broker.metadata.operations.controller import sleep
 from broker.metadata.tasks import DONE, FAILED
 from broker.node.administration.deleted_topics import DeletedTopics
@@ -39,6 +40,9 @@ Json = Mapping[str, Any]
 POLL_MS = 20
 JOIN_TIMEOUT_MS = 10_000
 CHANGE_TIMEOUT_MS = 30_000
+ELECTIONS_TIMEOUT_MS = 20_000
+"""How long a removal waits for elections. With `CHANGE_TIMEOUT_MS`, it is within the default timeout of the command."""
+ELECTIONS_POLL_MS = 200
 ENTRIES_KEPT = 1_000
 """Entries that POST /admin/compact keeps, so that followers that are slightly behind need no snapshot."""
 
@@ -151,20 +155,46 @@ class Operations:
 
     async def remove(self, node: int, force: bool) -> Json:
         """Remove a stopped node for good. Refused if acknowledged records may exist only there."""
-        self._member()
-        self._broker(node)
-        if node in self._health.alive():
-            raise Refused("node_running", f"node {node} is running, and would register again", f"stop node {node} first, or decommission it")
-        held = [(topic.name, one) for topic in self._base.image().topics.values() for one in topic.partitions if node in one.replicas]
-        lost = [f"{name}-{one.partition}" for name, one in held if self._base.leaders.leader_of(one.group_id)[0] == NO_NODE]
-        if lost and not force:
-            reason = f"{len(lost)} partitions with a replica on node {node} have no leader; it may hold their only records: {named(lost)}"
-            raise Refused("data_would_be_lost", reason, 'start the node, or send "force": true to lose them')
+        self._check_stopped(node)
+        if not force:
+            await self._wait_for_leaders(node)
+        held = self._partitions_on(node)
         try:
             await self._base.controller.unregister_broker(node, CHANGE_TIMEOUT_MS)
         except KafkaError as error:
             raise self._refusal(error) from error
         return {"node_id": node, "state": "removed", "partitions_assigned": len(held)}
+
+    def _check_stopped(self, node: int) -> None:
+        self._member()
+        self._broker(node)
+        if node in self._health.alive():
+            raise Refused("node_running", f"node {node} is running, and would register again", f"stop node {node} first, or decommission it")
+
+    def _partitions_on(self, node: int) -> dict[str, PartitionImage]:
+        """The partitions with a replica on a node, by name."""
+        topics = self._base.image().topics.values()
+        return {f"{topic.name}-{one.partition}": one for topic in topics for one in topic.partitions if node in one.replicas}
+
+    async def _wait_for_leaders(self, node: int) -> None:
+        """Wait until each partition of a stopped node has a leader, which proves that its records are on other nodes.
+
+        Raises Refused after the timeout, or at once if a partition lacks the majority for an election.
+        """
+        clock, leaders = self._base.clock, self._base.leaders
+        end_ms = clock.now_ms() + ELECTIONS_TIMEOUT_MS
+        while True:
+            leaderless = {name: one for name, one in self._partitions_on(node).items() if leaders.leader_of(one.group_id)[0] == NO_NODE}
+            if not leaderless:
+                return
+            alive = self._health.alive()
+            can_elect = all(2 * len(alive.intersection(one.replicas)) > len(one.replicas) for one in leaderless.values())
+            if not can_elect or clock.now_ms() >= end_ms:
+                lost = list(leaderless)
+                reason = f"{len(lost)} partitions with a replica on node {node} have no leader; it may hold their only records: {named(lost)}"
+                raise Refused("data_would_be_lost", reason, 'start the node, or send "force": true to lose them')
+            await sleep(clock, ELECTIONS_POLL_MS)
+            self._check_stopped(node)
 
     def _refusal(self, error: KafkaError) -> Refused:
         if error.code == ErrorCode.REQUEST_TIMED_OUT:
