@@ -94,6 +94,17 @@ class Release:
         container = self.pods()[pod]["status"]["containerStatuses"][0]["containerID"].removeprefix("containerd://")
         run([*kubernetes.CTR, "tasks", "kill", "--signal", "SIGKILL", container])
 
+    def replace(self, *pods):
+        """Delete these pods, and wait for their successors. `kubectl delete` can wait forever if a successor takes the name at once."""
+        before = self.uids()
+        self.kubectl("delete", "pod", *(f"chronik-{pod}" for pod in pods), "--wait=false")
+
+        def are_new():
+            now = self.uids()
+            return all(now[pod] != before[pod] for pod in pods)
+
+        wait_for(f"the new pods {pods}", are_new)
+
     def settle(self, count):
         """Wait until exactly these pods run with the newest template, are the cluster's nodes, and are healthy."""
         numbers = set(range(count))

@@ -180,12 +180,12 @@ def test_pods_are_killed_and_deleted_and_a_volume_is_lost(shop):
         assert shop.uids()[1] == before[1] and "would lose its majority" in shop.log(1)
         shop.settle(3)
 
-        shop.kubectl("delete", "pod", "--all")
+        shop.replace(0, 1, 2)
         shop.settle(3)
         load.wait_for_progress()
 
         shop.kubectl("delete", "pvc", "data-chronik-0", "--wait=false")
-        shop.kubectl("delete", "pod", "chronik-0")
+        shop.replace(0)
         wait_for("the refusal", lambda: "chronik unregister 0" in shop.log(0))
         shop.ctl("unregister", 0, "--yes", pod=1)
         shop.settle(3)
@@ -210,7 +210,7 @@ def test_no_second_pod_stops_while_one_is_down(shop):
         assert shop.uids() == before
 
         mend()
-        shop.kubectl("delete", "pod", "chronik-0")
+        shop.replace(0)
         wait_for("all pods", lambda: len(shop.serving()) == 3)
         shop.upgrade("updateStrategy=RollingUpdate")
         shop.settle(3)
