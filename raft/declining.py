@@ -3,6 +3,8 @@
 Otherwise they would fill the journal and then stop the peer's whole stream, with the deletion that frees space. A declined append is like a lost one.
 The leader does not expect losses on an open session, so it gets a notice that makes it probe again. If it has deleted the records meanwhile, it
 sends the start of its log, which frees their space here, too.
+
+Essential topics, those of the coordinators, may use room that other records must leave. Consumers then commit although a majority is full.
 """
 
 from __future__ import annotations
@@ -22,13 +24,14 @@ PROBE_AGAIN_MS: Final = 2_000
 class Declining:
     """One per driver. `_missing`: the term and the last index of a declined append, by group. Invariant: the timer runs while there are any."""
 
-    __slots__ = ("_context", "_groups", "_missing", "_post", "_store")
+    __slots__ = ("_context", "_essential_topics", "_groups", "_missing", "_post", "_store")
 
-    def __init__(self, context: Context, groups: dict[GroupId, RaftGroup], store: WalStore, post: Post) -> None:
+    def __init__(self, context: Context, groups: dict[GroupId, RaftGroup], store: WalStore, post: Post, essential_topics: frozenset[str]) -> None:
         self._context = context
         self._groups = groups
         self._store = store
         self._post = post
+        self._essential_topics = essential_topics
         self._missing: dict[GroupId, tuple[int, int]] = {}
 
     def maybe_decline(self, group: RaftGroup, append: Message) -> bool:
@@ -39,6 +42,9 @@ class Declining:
             return False
         new_records = [entry for entry in append.entries if entry.kind == EntryKind.DATA and entry.index > group.log.last_index]
         if not new_records or self._store.has_room_for(sum(entry.size for entry in new_records)):
+            return False
+        is_essential = group.log.topic in self._essential_topics
+        if is_essential and not self._store.is_journal_full():
             return False
         if not self._missing:
             self._context.clock.call_later(PROBE_AGAIN_MS, self._ask_for_probes)

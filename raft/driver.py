@@ -21,6 +21,7 @@ from raft.catching_up import CatchingUp
 from raft.closed_machine import ClosedMachine
 from raft.context import Context
 from raft.core.core import CoreLimits, RaftCore, Role
+from raft.declining import Declining
 from raft.elections import Elections
 from raft.flushing import Flushing
 from raft.group import GroupOwner, RaftGroup
@@ -73,6 +74,8 @@ class DriverSettings(NamedTuple):
     """How long the node has run before its driver was created. This shortens the first election timeout of the groups that it has recovered."""
     gather_ms: int = 20
     """Records that arrive during a flush wait for its end and become one entry. After this time they are sent anyway: other disks may be faster."""
+    essential_topics: frozenset[str] = frozenset()
+    """A follower with a full disk keeps room for the records of these topics. See `raft.declining`."""
 
 
 class Driver:
@@ -102,7 +105,8 @@ class Driver:
         self.elections = Elections(context, self.groups, world.random, self.post, self._backlog, events.on_peer_silent)
         self.flushing = Flushing(context, self.groups, store, self.post, events.on_flush, settings.gather_ms)
         self._sessions = Sessions(context, self.groups, self.post, self.elections, self._backlog, world.network, events)
-        receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events, store)
+        declining = Declining(context, self.groups, store, self.post, settings.essential_topics)
+        receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events, store, declining)
         self.ask = receiving.ask
         # Methods of `raft.api.NetworkHandler`, bound directly to save a call per message.
         self.on_request: Callable[[int, Lane, memoryview], None] = receiving.on_request

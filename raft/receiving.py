@@ -45,6 +45,7 @@ class Receiving:
         elections: Elections,
         events: DriverEvents,
         store: WalStore,
+        declining: Declining,
     ) -> None:
         self._context = context
         self._cluster_id = cluster_id
@@ -53,7 +54,7 @@ class Receiving:
         self._elections = elections
         self._events = events
         self._store = store
-        self._declining = Declining(context, groups, store, post)
+        self._declining = declining
 
     def on_request(self, node: int, lane: Lane, data: memoryview) -> None:
         """A message on the session that the peer opened. Raises WireError if it is not a valid message of this peer."""

@@ -45,7 +45,7 @@ class Ballast:
 
     def fill(self, node: NodeProcess) -> None:
         if not self.real:
-            node.faults(free_bytes=0)
+            node.faults(free_bytes=(RESERVE_MIB - LEFT_MIB) * MIB)
             return
         data = node.directory / "data"
         status = os.statvfs(data)

@@ -14,6 +14,8 @@ from tests.integration.support import QUIET, consume, make_topic, produce, produ
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 DELAY_MS = 300
+WITHIN_THE_RESERVE = 64 << 20
+"""Free bytes with which a disk counts as full. Groups need the reserve, so that the journal can grow."""
 
 
 @pytest.fixture(scope="module")
@@ -106,7 +108,7 @@ def test_full_disks_refuse_produce_until_there_is_space(cluster: ProcessCluster)
     assert produce(patient, topic, [b"before"]) == [0]
     node = cluster.nodes[leader]
     for each in cluster.nodes.values():
-        each.faults(free_bytes=0)
+        each.faults(free_bytes=WITHIN_THE_RESERVE)
     fill(patient, topic, lambda: all(map(has_full_disk, cluster.nodes.values())))
     assert node.get("/health")[0] == 503 and "disk is full" in node.get("/health")[1]
     assert "chronik_wal_disk_full 1.0" in node.get("/metrics")[1]

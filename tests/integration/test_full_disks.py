@@ -11,13 +11,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
 from chronik._kafka.client.administration import share_groups
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.chaos.disks import Disk, why_unusable
 from tests.conditions import WAIT_S
 from tests.integration.commands import ctl
-from tests.integration.support import consume, disk_bytes, make_topic, produce, producer_of
+from tests.integration.support import QUIET, consume, disk_bytes, make_topic, produce, producer_of
 from tests.processes import NodeProcess, ProcessCluster, wait_until
 
 pytestmark = pytest.mark.slow
@@ -174,6 +175,29 @@ def test_a_remedy_reaches_a_follower_that_has_been_full_for_long(tmp_path: Path,
         for node in cluster.nodes.values():
             wait_until(f"node {node.node} to be healthy", lambda node=node: not problems(node))  # type: ignore[misc]
         wait_until("the rest of the space", lambda: disk_bytes(cluster.nodes[3], "orders") < MIB)
+
+
+def test_groups_commit_when_two_nodes_are_full_and_the_third_is_not(tmp_path):
+    with on_small_disks(tmp_path, [0, DISK_MIB, DISK_MIB]) as cluster:
+        make_topics(cluster)
+        producer = producer_of(cluster, **{"message.timeout.ms": 10_000})
+        errors = []
+
+        def is_stuck():
+            for _ in range(16 - len(producer)):
+                producer.produce("orders", VALUE, partition=0, on_delivery=lambda error, _: errors.append(error))
+            producer.poll(0)
+            return any(errors) and is_full(cluster.nodes[2]) and is_full(cluster.nodes[3])
+
+        wait_until("the followers to take no more records", is_stuck)
+        producer.purge()
+        producer.flush(0)
+        consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "billing", **QUIET})
+        wait_until("a commit", lambda: consumer.commit(offsets=[TopicPartition("kept", 0, 1)], asynchronous=False))
+        assert consumer.committed([TopicPartition("kept", 0)], timeout=WAIT_S)[0].offset == 1
+        consumer.close()
+        ctl(cluster, f"{REMEDIES['topic']} --timeout 120")
+        check_recovers(cluster)
 
 
 @pytest.mark.long

@@ -12,6 +12,7 @@ from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, Inter
 from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
 from broker.io.links import Links
 from broker.io.steps import Steps
+from broker.metadata.builder import INTERNAL_TOPICS
 from broker.metadata.image import MetadataImage
 from broker.metadata.joining.identity import Identity
 from broker.metadata.levels import RELEASE_0_3, is_finalized
@@ -474,7 +475,12 @@ def _driver(base: NodeBase, identity: Identity, events: NodeEvents) -> Driver:
     world = World(base.clock, base.sampler.timed(base.disk), base.links.network, base.random)
     own = NodeIdentity(bytes.fromhex(identity.cluster_id), base.node_id, base.incarnation)
     settings = DriverSettings(
-        timing, limits, max_message_bytes=message_bytes, max_uncommitted_entries=raft.max_pending_entries, gather_ms=raft.commit_batch_timeout_ms
+        timing,
+        limits,
+        max_message_bytes=message_bytes,
+        max_uncommitted_entries=raft.max_pending_entries,
+        gather_ms=raft.commit_batch_timeout_ms,
+        essential_topics=INTERNAL_TOPICS,
     )
     settings = settings._replace(waited_ms=base.clock.now_ms() - base.started_ms, max_catch_up_bytes=base.memory.part(settings.max_catch_up_bytes))
     driver = Driver(own, base.store, world, settings, events)

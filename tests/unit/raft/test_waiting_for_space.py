@@ -1,10 +1,12 @@
-"""`__meta` goes on while an entry of a partition waits for disk space."""
+"""`__meta` and the coordinators go on while an entry of a partition waits for disk space."""
+
+import pytest
 
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
 from raft.driver import DriverSettings
 from tests.unit.raft.stage import Machine, Stage
-from tests.unit.wal.helpers import SMALL, add
+from tests.unit.wal.helpers import SMALL, add, make_entry
 from wal.entry import META_GROUP, group_id
 
 
@@ -37,3 +39,17 @@ def test_a_follower_takes_further_messages_while_it_has_memory():
         peer.data_seen, stage.store.memory_limit_bytes = number, limit_bytes
         stage.driver.flushing.start()
         assert (peer.data_flushed, log.flushed_index) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("is_essential", "memory_used", "is_appended"),
+    [(False, 0.7, True), (False, 0.8, False), (True, 0.8, True), (True, 1.1, False)],
+)
+def test_a_full_follower_keeps_memory_for_essential_topics(is_essential, memory_used, is_appended):
+    stage = Stage(DriverSettings(essential_topics=frozenset({"t" if is_essential else "other"})))
+    stage.receive(2, Message(MessageType.APPEND, 2, 1, 1, entries=[make_entry(stage.log, bytes(1000))]))
+    stage.settle()
+    stage.store.note_no_space(0)
+    stage.store.memory_limit_bytes = int(stage.store.memory_bytes / memory_used)
+    stage.receive(2, Message(MessageType.APPEND, 2, 1, 1, 1, 1, entries=[make_entry(stage.log)]))
+    assert stage.log.last_index == (2 if is_appended else 1)

@@ -227,6 +227,20 @@ def test_records_leave_the_end_of_a_journal_that_cannot_grow_to_deletions() -> N
     assert not disk.store.is_removing(disk.log.group_id)
 
 
+def test_records_leave_a_part_of_the_memory_to_coordinators():
+    disk = Disk(64 << 20, replace(ONE_SEGMENT, journal_file_bytes=1 << 20, reserve_bytes=8 << 20, memory_limit_bytes=400_000))
+    disk.fs.faults.free_bytes = 7 << 20
+
+    def add_while(has_room):
+        while has_room():
+            add(disk.log, 4, 1000)
+            disk.work()
+        return disk.store.memory_bytes
+
+    assert 300_000 <= add_while(lambda: disk.store.has_room_for(4000)) <= 304_000
+    assert 400_000 < add_while(lambda: not disk.store.is_journal_full()) <= 404_000
+
+
 class Keep:
     """A compaction that removes nothing."""
 
