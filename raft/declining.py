@@ -4,7 +4,7 @@ Otherwise they would fill the journal and then stop the peer's whole stream, wit
 The leader does not expect losses on an open session, so it gets a notice that makes it probe again. If it has deleted the records meanwhile, it
 sends the start of its log, which frees their space here, too.
 
-Essential topics, those of the coordinators, may use room that other records must leave. Consumers then commit although a majority is full.
+Essential topics, those of the coordinators, may use more memory than others. Consumers then commit although a majority is full.
 """
 
 from __future__ import annotations

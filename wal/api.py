@@ -335,13 +335,13 @@ class WalStore(Protocol):
         """Disk space to free before the journal can grow for an entry of this size. Asks the file system only if it has to grow."""
 
     def has_room_for(self, size_bytes: int) -> bool:
-        """Whether a follower may append records of this size. False only on a full disk.
-
-        There, the rest of the journal is kept for deletions, and the last quarter of the memory for coordinators and queues.
-        """
+        """Whether a follower may append records of this size. False only on a full disk, where the rest of the journal is kept for deletions."""
 
     def is_journal_full(self) -> bool:
-        """Whether the disk is full, and the records of coordinators and queues must be refused, too."""
+        """Whether the disk is full, and the records of coordinators and queues must be refused, too.
+
+        They may exceed the memory limit by a quarter, because other records can have used all of it.
+        """
 
     def overhead_bytes(self) -> int:
         """Memory that the entries of memory_bytes take beside their payload. For small ones it is ten times as much.

@@ -294,14 +294,16 @@ class WalStore:
             return True
         journal = self._journal
         fits = bool(journal.free) or journal.room - size_bytes >= journal.current_bytes // KEPT_SHARE
-        return fits and not self.memory_is_short()
+        return fits and self.memory_bytes <= self.memory_limit_bytes
 
     def is_journal_full(self) -> bool:
         if not self.disk_full:
             return False
         journal = self._journal
         is_running_out = not journal.free and journal.room < journal.file_bytes // KEPT_SHARE
-        return is_running_out or self.memory_bytes > self.memory_limit_bytes
+        is_far_above_limit = self.memory_bytes > self.memory_limit_bytes * 5 // 4
+        has_too_many_entries = self.memory_is_short() and self.overhead_bytes() > self.settings.overhead_bytes_max
+        return is_running_out or is_far_above_limit or has_too_many_entries
 
     def holds_too_much(self) -> bool:
         """Whether entries should be written behind before they fill a piece."""

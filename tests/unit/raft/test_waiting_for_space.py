@@ -43,7 +43,7 @@ def test_a_follower_takes_further_messages_while_it_has_memory():
 
 @pytest.mark.parametrize(
     ("is_essential", "memory_used", "is_appended"),
-    [(False, 0.7, True), (False, 0.8, False), (True, 0.8, True), (True, 1.1, False)],
+    [(False, 0.9, True), (False, 1.1, False), (True, 1.1, True), (True, 1.3, False)],
 )
 def test_a_full_follower_keeps_memory_for_essential_topics(is_essential, memory_used, is_appended):
     stage = Stage(DriverSettings(essential_topics=frozenset({"t" if is_essential else "other"})))

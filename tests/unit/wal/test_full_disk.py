@@ -227,18 +227,24 @@ def test_records_leave_the_end_of_a_journal_that_cannot_grow_to_deletions() -> N
     assert not disk.store.is_removing(disk.log.group_id)
 
 
-def test_records_leave_a_part_of_the_memory_to_coordinators():
-    disk = Disk(64 << 20, replace(ONE_SEGMENT, journal_file_bytes=1 << 20, reserve_bytes=8 << 20, memory_limit_bytes=400_000))
+def memory_when_refused(has_room, **settings):
+    """On a full disk with its reserve, and with a memory limit of 400,000 bytes."""
+    roomy = replace(ONE_SEGMENT, journal_file_bytes=1 << 20, reserve_bytes=8 << 20, memory_limit_bytes=400_000, **settings)
+    disk = Disk(64 << 20, roomy)
     disk.fs.faults.free_bytes = 7 << 20
+    while has_room(disk.store):
+        add(disk.log, 4, 1000)
+        disk.work()
+    return disk.store.memory_bytes
 
-    def add_while(has_room):
-        while has_room():
-            add(disk.log, 4, 1000)
-            disk.work()
-        return disk.store.memory_bytes
 
-    assert 300_000 <= add_while(lambda: disk.store.has_room_for(4000)) <= 304_000
-    assert 400_000 < add_while(lambda: not disk.store.is_journal_full()) <= 404_000
+def test_coordinators_may_use_a_quarter_more_memory_than_records():
+    assert 400_000 < memory_when_refused(lambda store: store.has_room_for(4000)) <= 404_000
+    assert 500_000 < memory_when_refused(lambda store: not store.is_journal_full()) <= 504_000
+
+
+def test_coordinators_stop_sooner_if_their_entries_need_much_bookkeeping():
+    assert 300_000 <= memory_when_refused(lambda store: not store.is_journal_full(), overhead_bytes_max=400_000) <= 304_000
 
 
 class Keep:
