@@ -108,7 +108,7 @@ def test_full_disks_refuse_produce_until_there_is_space(cluster: ProcessCluster)
     assert produce(patient, topic, [b"before"]) == [0]
     node = cluster.nodes[leader]
     for each in cluster.nodes.values():
-        each.faults(free_bytes=WITHIN_THE_RESERVE)
+        each.faults(free_bytes=0)
     fill(patient, topic, lambda: all(map(has_full_disk, cluster.nodes.values())))
     assert node.get("/health")[0] == 503 and "disk is full" in node.get("/health")[1]
     assert "chronik_wal_disk_full 1.0" in node.get("/metrics")[1]
@@ -119,8 +119,11 @@ def test_full_disks_refuse_produce_until_there_is_space(cluster: ProcessCluster)
     assert node.running, node.log_tail()
     kept = consume(cluster, topic, 1)
     assert kept == [b"before"]  # reads continue
+    for each in cluster.nodes.values():
+        each.faults(free_bytes=WITHIN_THE_RESERVE)
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "full", **QUIET})
     wait_until("a commit", lambda: consumer.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False))  # groups continue
+    assert all(map(has_full_disk, cluster.nodes.values()))
     consumer.close()
     for each in cluster.nodes.values():
         each.faults()
