@@ -41,10 +41,8 @@ class Declining:
         if group.group_id == META_GROUP or not is_of_leader or group.log.term(append.index) != append.log_term:
             return False
         new_records = [entry for entry in append.entries if entry.kind == EntryKind.DATA and entry.index > group.log.last_index]
-        if not new_records or self._store.has_room_for(sum(entry.size for entry in new_records)):
-            return False
         is_essential = group.log.topic in self._essential_topics
-        if is_essential and not self._store.is_journal_full():
+        if not new_records or self._store.has_room_for(sum(entry.size for entry in new_records), is_essential):
             return False
         if not self._missing:
             self._context.clock.call_later(PROBE_AGAIN_MS, self._ask_for_probes)

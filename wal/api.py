@@ -334,8 +334,11 @@ class WalStore(Protocol):
     def missing_space_bytes(self, entry_bytes: int) -> int:
         """Disk space to free before the journal can grow for an entry of this size. Asks the file system only if it has to grow."""
 
-    def has_room_for(self, size_bytes: int) -> bool:
-        """Whether a follower may append records of this size. False only on a full disk, where the rest of the journal is kept for deletions."""
+    def has_room_for(self, size_bytes: int, is_essential: bool = False) -> bool:
+        """Whether a follower may append records of this size. False only on a full disk, where the rest of the journal is kept for deletions.
+
+        `is_essential`: they are those of a coordinator, and may exceed the memory limit; see `is_journal_full`.
+        """
 
     def is_journal_full(self) -> bool:
         """Whether the disk is full, and the records of coordinators and queues must be refused, too.

@@ -289,19 +289,23 @@ class WalStore:
     def memory_is_short(self) -> bool:
         return self.memory_bytes >= self.memory_limit_bytes * 3 // 4
 
-    def has_room_for(self, size_bytes: int) -> bool:
+    def has_room_for(self, size_bytes: int, is_essential: bool = False) -> bool:
         if not self.disk_full:
             return True
         journal = self._journal
         fits = bool(journal.free) or journal.room - size_bytes >= journal.current_bytes // KEPT_SHARE
-        return fits and self.memory_bytes <= self.memory_limit_bytes
+        limit_bytes = self._essential_limit_bytes() if is_essential else self.memory_limit_bytes
+        return fits and self.memory_bytes <= limit_bytes
+
+    def _essential_limit_bytes(self) -> int:
+        return self.memory_limit_bytes * 5 // 4
 
     def is_journal_full(self) -> bool:
         if not self.disk_full:
             return False
         journal = self._journal
         is_running_out = not journal.free and journal.room < journal.file_bytes // KEPT_SHARE
-        is_far_above_limit = self.memory_bytes > self.memory_limit_bytes * 5 // 4
+        is_far_above_limit = self.memory_bytes > self._essential_limit_bytes()
         has_too_many_entries = self.memory_is_short() and self.overhead_bytes() > self.settings.overhead_bytes_max
         return is_running_out or is_far_above_limit or has_too_many_entries
 

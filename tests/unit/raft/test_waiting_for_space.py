@@ -1,5 +1,7 @@
 """`__meta` and the coordinators go on while an entry of a partition waits for disk space."""
 
+from dataclasses import replace
+
 import pytest
 
 from raft.core.membership import encode, simple
@@ -45,11 +47,14 @@ def test_a_follower_takes_further_messages_while_it_has_memory():
     ("is_essential", "memory_used", "is_appended"),
     [(False, 0.9, True), (False, 1.1, False), (True, 1.1, True), (True, 1.3, False)],
 )
-def test_a_full_follower_keeps_memory_for_essential_topics(is_essential, memory_used, is_appended):
-    stage = Stage(DriverSettings(essential_topics=frozenset({"t" if is_essential else "other"})))
+@pytest.mark.parametrize("overhead_bytes_max", [SMALL.overhead_bytes_max, 1], ids=["large records", "small records"])
+def test_a_full_follower_keeps_memory_for_essential_topics(is_essential, memory_used, is_appended, overhead_bytes_max):
+    settings = DriverSettings(essential_topics=frozenset({"t" if is_essential else "other"}))
+    stage = Stage(settings, replace(SMALL, overhead_bytes_max=overhead_bytes_max))
     stage.receive(2, Message(MessageType.APPEND, 2, 1, 1, entries=[make_entry(stage.log, bytes(1000))]))
     stage.settle()
     stage.store.note_no_space(0)
+    add(stage.store.create_group(group_id(b"o" * 16, 0), "flooded", b"voters"), 20, 100)
     stage.store.memory_limit_bytes = int(stage.store.memory_bytes / memory_used)
     stage.receive(2, Message(MessageType.APPEND, 2, 1, 1, 1, 1, entries=[make_entry(stage.log)]))
     assert stage.log.last_index == (2 if is_appended else 1)
