@@ -1,13 +1,14 @@
 """`python -m tests.chaos.damage --rounds 50`: damaged files of one of three real nodes, under load.
 
 Each round kills the node, damages one of its files, and starts it again; files of old records are also damaged while the node runs. The cluster must
-become healthy by itself. At the end every record is checked, and the replicas are compared. `tests.simulation.whole.damage` does the same a
-thousand times on simulated disks.
+become healthy by itself. At the end the node scrubs all that may be damaged; then every record is checked, and the replicas are compared.
+`tests.simulation.whole.damage` does the same a thousand times on simulated disks.
 """
 
 from __future__ import annotations
 
 import argparse
+import re
 import signal
 import sys
 import tempfile
@@ -16,12 +17,19 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 
-from tests.chaos.small_logs import SETTINGS, Load, finish, wait_healthy
+from tests.chaos.small_logs import PARTITIONS, SETTINGS, TOPICS, Load, finish, wait_healthy
 from tests.harm import SEGMENT, choose, harm, remember
-from tests.processes import NodeProcess, ProcessCluster
+from tests.processes import NodeProcess, ProcessCluster, wait_until
 from wal.filesystem import RealFileSystem
 
 FILES = RealFileSystem()
+SCRUBBING = {
+    "CHRONIK_CLUSTER_STORAGE_SCRUB_INTERVAL_SECS": "5",
+    "CHRONIK_CLUSTER_STORAGE_SCRUB_BYTES_PER_SECOND": str(64 << 20),  # well above the rate of the load
+    "CHRONIK_KAFKA__REPLICA_LAG_TIME_MAX_MS": "5000",  # a node waits up to eight times as long for its turn to rebuild
+}
+"""Settings with which damage that nobody reads is found and healed within a minute."""
+SCRUB_WAIT_S = 180
 
 
 def paths_of(node: NodeProcess) -> list[str]:
@@ -48,12 +56,32 @@ def one_round(node: NodeProcess, random: Random) -> str:
         return f"{kind}: {how}{' while it runs' if running else ''}"
 
 
+def active_segments(node: NodeProcess) -> set[Path]:
+    """The newest segment of each partition of the load."""
+    logs = node.directory / "data" / "wal"
+    segments = (list((logs / topic).glob(f"wal_{partition}_*.log")) for topic in TOPICS for partition in range(PARTITIONS))
+    return {max(paths) for paths in segments if paths}  # a replica that is being rebuilt may have none
+
+
+def scrubbed_at(node: NodeProcess) -> float:
+    """When the node's last round of scrubbing ended."""
+    return float(re.search(r"(?m)^chronik_scrub_completed_timestamp_seconds (.*)", node.get("/metrics")[1])[1])
+
+
+def wait_scrubbed(node: NodeProcess) -> None:
+    """Wait until the node has checked all segments that exist now. It checks only sealed ones, so the load must run."""
+    active = active_segments(node)
+    wait_until("the active segments to be sealed", lambda: active.isdisjoint(active_segments(node)), SCRUB_WAIT_S)
+    for which in ("the present round", "a whole round"):
+        began = time.time()
+        wait_until(f"the end of {which} of scrubbing", lambda began=began: scrubbed_at(node) > began, SCRUB_WAIT_S)
+
+
 def run(rounds: int, seed: int, directory: Path) -> int:
     """Returns the number of anomalies."""
     random = Random(seed)
     counts: Counter[str] = Counter()
-    settings = {**SETTINGS, "CHRONIK_CLUSTER_STORAGE_SCRUB_INTERVAL_SECS": "5"}  # damage that nobody reads is found by the checks
-    with ProcessCluster(directory, 3, settings) as cluster:
+    with ProcessCluster(directory, 3, SETTINGS | SCRUBBING) as cluster:
         load = Load(cluster.bootstrap)
         load.start()
         started = time.monotonic()
@@ -70,6 +98,10 @@ def run(rounds: int, seed: int, directory: Path) -> int:
             found = load.problems + cluster.surprises()
             if found:
                 break
+        if not found:
+            wait_scrubbed(node)
+            wait_healthy(cluster)
+            found = load.problems + cluster.surprises()
         found = finish(cluster, load, found)
         print(f"{rounds} rounds in {time.monotonic() - started:.0f} s, {load.acknowledged} records acknowledged, {len(found)} anomalies")
     return len(found)
