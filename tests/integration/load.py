@@ -19,6 +19,8 @@ from tests.reports import Reports, Stored, wrong_reports
 
 CLIENT = {"log_level": 0}
 """Otherwise the defaults, which applications use."""
+NO_REBOOTSTRAP = {"metadata.recovery.strategy": "none"}
+"""A consumer of librdkafka 2.16 can deadlock if it bootstraps again while it checks its position with a new leader."""
 PAUSE_S = 0.01
 PER_TRANSACTION = 5
 NO_COORDINATOR = (KafkaError.COORDINATOR_LOAD_IN_PROGRESS, KafkaError.COORDINATOR_NOT_AVAILABLE, KafkaError.NOT_COORDINATOR)
@@ -97,7 +99,7 @@ class Load:
     def _consume(self) -> None:
         """Reads `sent` in a group, and commits every batch."""
         settings = {"group.id": "load", "auto.offset.reset": "earliest", "enable.auto.commit": False}
-        consumer = Consumer({"bootstrap.servers": self._cluster.bootstrap, **settings, **CLIENT})
+        consumer = Consumer({"bootstrap.servers": self._cluster.bootstrap, **settings, **NO_REBOOTSTRAP, **CLIENT})
         consumer.subscribe(["sent"])
         idle_since = time.monotonic()
         while not (self._stop.is_set() and len(self.read) >= len(self.sent)) and time.monotonic() - idle_since < 60:
