@@ -12,6 +12,7 @@ import pytest
 
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
+from cli.ports import outgoing_ports
 from tests.conditions import WAIT_S
 from tests.integration.dev import Dev, alive
 from tests.processes import ROOT, wait_until
@@ -25,6 +26,12 @@ def other_system(monkeypatch):
 def test_the_names_are_gone():
     check = "import os, time; assert not hasattr(os, 'fdatasync') and not hasattr(time, 'CLOCK_BOOTTIME'); open('/proc/self/statm')"
     assert b"FileNotFoundError" in subprocess.run([sys.executable, "-c", check], capture_output=True).stderr
+
+
+def test_ports_are_chosen_by_the_range_of_the_real_kernel():
+    show = "from cli.ports import outgoing_ports; print(outgoing_ports())"
+    seen = subprocess.check_output([sys.executable, "-c", show], text=True)
+    assert seen.strip() == str(outgoing_ports())
 
 
 @pytest.mark.timeout(900)

@@ -3,6 +3,7 @@
 Unix sockets lose SOCK_SEQPACKET and get the small buffers of macOS. Chronik takes the system for another one, unless STILL_LINUX is set.
 
 The kernel stays Linux, so this is no proof for macOS. psutil keeps /proc, because it has other sources on other systems.
+The range of outgoing ports stays readable. Without it Chronik assumes the range of macOS, and picks ports that this kernel gives to clients.
 """
 
 import errno
@@ -18,6 +19,7 @@ import time
 
 import psutil  # noqa: F401 - its part for Linux needs the names
 
+OUTGOING_PORTS = "/proc/sys/net/ipv4/ip_local_port_range"
 LINUX_ONLY = {
     os: r"fdatasync|pidfd_.*|P_PIDFD|(eventfd|timerfd|memfd).*|EFD_.*|sched_[gs]et(affinity|scheduler|param)|SCHED_(BATCH|IDLE)|posix_fa.*"
     r"|POSIX_FADV_.*|RWF_.*|O_(DIRECT|NOATIME|PATH|TMPFILE)|pipe2|splice|copy_file_range|getrandom|[gs]etres[ug]id",
@@ -39,6 +41,8 @@ os.confstr_names.pop("CS_GNU_LIBC_VERSION", None)
 
 
 def hide(path):
+    if str(path) == OUTGOING_PORTS:
+        return
     if str(path).startswith(("/proc/", "/sys/")) and not sys._getframe(2).f_globals["__name__"].startswith("psutil"):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path))
 
