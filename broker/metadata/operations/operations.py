@@ -19,6 +19,7 @@ from broker.metadata.operations.mirrors import MirrorOperation, check_own_settin
 from broker.metadata.operations.named_configs import NAMED_RESOURCES
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.prefixes import ClaimPrefix
+from broker.metadata.operations.producer_ids import block_start
 from broker.metadata.operations.quotas import AlterQuotas
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.operations.removal import UnregisterBroker
@@ -40,7 +41,7 @@ REFUSALS = (ErrorCode.INVALID_REQUEST, ErrorCode.STALE_BROKER_EPOCH)
 """Errors that mean a permanent refusal of a broker."""
 NODE_ID_MAX = (1 << 31) - 1  # broker ids are int32 in Kafka's protocol
 BROKER_TEXT_CHARS_MAX = 255
-PRODUCER_IDS_MAX = (1 << 63) - 1
+PRODUCER_IDS_MAX = 1 << 62  # from here on they are the partitions' CONDITIONAL_IDS
 PRODUCER_ID_BLOCK_SIZE = 1_000
 LOGIN_SETTING = "sasl.enabled.mechanisms"
 
@@ -218,7 +219,7 @@ class AllocateProducerIds(OperationBase, frozen=True, omit_defaults=True):
     size: int = PRODUCER_ID_BLOCK_SIZE
 
     def execute(self, draft: Draft) -> OperationResult:
-        first = draft.image.next_producer_id
+        first = block_start(draft.image.next_producer_id, draft.policy.wall_time_ms())
         if not 0 < self.size <= PRODUCER_ID_BLOCK_SIZE or first + self.size > PRODUCER_IDS_MAX:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"cannot reserve {self.size} producer ids from {first} on")
         draft.add(r.ProducerIdBlock(first + self.size))
