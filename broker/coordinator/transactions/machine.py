@@ -186,11 +186,14 @@ class TransactionMachine:
         self._leading = False
         self._on_depose()
 
-    def init_producer(self, transactional_id: str, timeout_ms: int, expected: Producer | None, new_producer_id: int, now_ms: int) -> Outcome[Answer]:
+    def init_producer(
+        self, transactional_id: str, timeout_ms: int, expected: Producer | None, new_producer_id: int, now_ms: int, first_new_id: int = 0
+    ) -> Outcome[Answer]:
         """InitProducerId: fence older producers of the id and return a new epoch. `expected`: the producer id and epoch that the client has now
         (KIP-360).
 
-        An open transaction is aborted first. The client gets CONCURRENT_TRANSACTIONS and retries.
+        An open transaction is aborted first. The client gets CONCURRENT_TRANSACTIONS and retries. A producer id below `first_new_id` may come from
+        a restored disk, and a running producer may have its next epoch. So a new instance gets another id.
         """
         known = self.transactions.get(transactional_id)
         if known is None:
@@ -215,6 +218,9 @@ class TransactionMachine:
         last_epoch = known.epoch if expected is not None else NO_EPOCH
         if known.exhausted:
             changed = known._replace(producer_id=_require_id(new_producer_id), epoch=0, previous_producer_id=known.producer_id)
+        elif expected is None and known.producer_id < first_new_id:
+            # The epoch still rises: Flink takes epoch 0 for a transactional id that was never used.
+            changed = known._replace(producer_id=_require_id(new_producer_id), epoch=known.epoch + 1, previous_producer_id=_NONE)
         else:
             changed = known._replace(epoch=known.epoch + 1, previous_producer_id=_NONE)
         changed = changed._replace(
@@ -266,7 +272,7 @@ class TransactionMachine:
         id_replaced = bumps and known.previous_producer_id == producer_id and epoch == EPOCH_EXHAUSTED and known.epoch == 0
         retried = id_replaced or (bumps and known.epoch == epoch + 1)
         if known.producer_id != producer_id and not id_replaced:
-            return _refuse(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
+            return _refuse(_other_id_error(known, producer_id))
         if not (current or (retried and state in (TransactionState.COMPLETE_COMMIT, TransactionState.COMPLETE_ABORT))):
             return _refuse(ErrorCode.PRODUCER_FENCED)
         if state in DECIDED:
@@ -349,8 +355,13 @@ def _check_producer(known: Transaction | None, producer: Producer) -> ErrorCode 
     if known.state in DECIDED:
         return ErrorCode.CONCURRENT_TRANSACTIONS
     if known.producer_id != producer[0]:
-        return ErrorCode.INVALID_PRODUCER_ID_MAPPING
+        return _other_id_error(known, producer[0])
     return ErrorCode.PRODUCER_FENCED if known.epoch != producer[1] else None
+
+
+def _other_id_error(known: Transaction, producer_id: int) -> ErrorCode:
+    """Producer ids rise, so a lower one is that of an earlier instance."""
+    return ErrorCode.PRODUCER_FENCED if 0 <= producer_id < known.producer_id else ErrorCode.INVALID_PRODUCER_ID_MAPPING
 
 
 def _epoch_after(known: Transaction) -> int:

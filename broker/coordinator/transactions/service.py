@@ -60,6 +60,7 @@ class TransactionService:
         self._leaders: dict[int, Leader] = {}
         self._running = False
         self._ticks = 0
+        self._first_new_id = 0  # lower producer ids were reserved before this process began to serve
         self._opening: Leader | None = None
         self.receiver = receiver
         self.gate = CommitGate(self._clock)
@@ -93,6 +94,7 @@ class TransactionService:
 
     def start(self) -> None:
         self._running = True
+        self._first_new_id = self._parts.sender.image().next_producer_id
         self._clock.call_later(TICK_MS, self._tick)
 
     def stop(self) -> None:
@@ -187,7 +189,11 @@ class TransactionService:
             done(Answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT))
             return
         now_ms = self._parts.wall_time_ms()
-        self._run(transactional_id, lambda m, new_id: m.init_producer(transactional_id, timeout_ms, expected, new_id, now_ms), done)
+
+        def run(machine: TransactionMachine, new_id: int) -> Outcome[Answer]:
+            return machine.init_producer(transactional_id, timeout_ms, expected, new_id, now_ms, self._first_new_id)
+
+        self._run(transactional_id, run, done)
 
     def add_partitions(
         self,

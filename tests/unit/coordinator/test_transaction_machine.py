@@ -94,13 +94,23 @@ def test_a_commit_goes_through_all_states(t: Steps) -> None:
     assert t.add((100, 0)) is ErrorCode.NONE, "the next transaction"
 
 
+def test_a_new_instance_replaces_a_producer_id_from_before_the_start_once() -> None:
+    t = Steps()
+    assert t.init() == Answer(ErrorCode.NONE, 100, 0)
+    assert t.apply(t.machine.init_producer(TX, 5_000, (100, 0), 500, t.now, first_new_id=500)) == Answer(ErrorCode.NONE, 100, 1)
+    assert t.apply(t.machine.init_producer(TX, 5_000, None, 500, t.now, first_new_id=500)) == Answer(ErrorCode.NONE, 500, 2)
+    assert t.add((100, 2)) is t.end((100, 2)).error is t.init((100, 2)).error is ErrorCode.PRODUCER_FENCED
+    assert t.apply(t.machine.init_producer(TX, 5_000, None, 501, t.now, first_new_id=500)) == Answer(ErrorCode.NONE, 500, 3)
+
+
 def test_requests_after_fencing_are_refused(t: Steps) -> None:
     t.init()
     t.init()
     assert t.add((100, 0)) is ErrorCode.PRODUCER_FENCED
     assert t.end((100, 0)).error is ErrorCode.PRODUCER_FENCED
-    assert t.add((99, 1)) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
-    assert t.end((99, 1)).error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    assert t.add((99, 1)) is ErrorCode.PRODUCER_FENCED
+    assert t.add((101, 1)) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    assert t.end((101, 1)).error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     assert t.machine.add_partitions("other", (100, 1), (P0,), 0, 0).response.error is ErrorCode.INVALID_PRODUCER_ID_MAPPING
     assert t.end((100, 1)).error is ErrorCode.INVALID_TXN_STATE, "no transaction is open"
 
@@ -158,7 +168,7 @@ def test_a_transaction_at_the_last_epochs_times_out(t: Steps, epoch: int) -> Non
     t.time_out((100, epoch))
     assert (t.state.state, t.state.producer_id, t.state.epoch) == (S.PREPARE_ABORT, 100, EPOCH_MAX)
     t.complete()
-    assert t.add((100, epoch)) is ErrorCode.INVALID_PRODUCER_ID_MAPPING, "the old producer id is fenced"
+    assert t.add((100, epoch)) is ErrorCode.PRODUCER_FENCED, "the old producer id is fenced"
     assert t.init() == Answer(ErrorCode.NONE, 101, 1)
 
 
