@@ -17,6 +17,7 @@ import msgspec
 
 from broker.metadata.joining.identity import as_retired
 from broker.metadata.operations.controller import sleep
+from broker.metadata.operations.epochs import FIRST_EPOCH_MAX
 from broker.node.health.neighbours import Neighbours
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
@@ -26,6 +27,8 @@ from raft.core.replica_id import node_of
 METHOD_REMEMBERED = "node.remembered"
 CALL_TIMEOUT_MS = 500
 TERMS_SKIPPED = (16, 272)
+TERMS_BEGIN_MS = 1_767_225_600_000
+"""The start of 2026. After an outage, a term is the number of seconds since then."""
 ADDRESSES_WAIT_MS = 2_000
 POLL_MS = 20
 
@@ -90,22 +93,35 @@ async def check_not_older(base: NodeBase, recovered: Recovered) -> bool:
     return any(answer.flushed_number for answer in answers)
 
 
+def term_after_outage(term: int, voters: int, now_ms: int, skipped: int) -> int:
+    """Return the lowest term for a group's next election. `skipped`: a random number of terms, for when the clock is of no use.
+
+    Elections are rarer than seconds, so the time is above all terms that an older copy has forgotten.
+    """
+    seconds = (now_ms - TERMS_BEGIN_MS) // 1000
+    by_time = seconds if seconds < FIRST_EPOCH_MAX else 0  # a wrong clock must not use up the epochs
+    if voters <= 2:  # each takes part in every election, so only clients can know of later terms
+        return max(by_time, term + 1)
+    return by_time if by_time >= term + TERMS_SKIPPED[0] else term + skipped
+
+
 class TermJump:
-    """Makes the next election of each recovered group skip a random number of terms. Create it before the driver starts.
+    """Makes the next election of each recovered group skip terms. Create it before the driver starts.
 
     An older copy has forgotten its last terms. If they were used again, other entries would have the index and term of the forgotten ones, and
-    Raft would take them for the same.
+    Raft would take them for the same. So would consumers, which also ignore a leader whose epoch is below one that they know.
     """
 
     def __init__(self, base: NodeBase, member: Member, recovered: Recovered) -> None:
         self._base = base
         self._member = member
         self._recovered = recovered
-        # With fewer voters, each takes part in every election.
-        self._groups = [group for group in member.driver.groups.values() if not group.fresh and len(group.core.membership.voters) > 2]
+        self._groups = [group for group in member.driver.groups.values() if not group.fresh]
         skipped = base.random.randrange(*TERMS_SKIPPED)
+        now_ms = base.wall_time_ms()
         for group in self._groups:
-            member.driver.elections.skip_to(group, group.term + skipped)
+            term = term_after_outage(group.term, len(group.core.membership.voters), now_ms, skipped)
+            member.driver.elections.skip_to(group, term)
 
     async def maybe_call_off(self) -> None:
         """Skip no terms if a voter that is no seed remembers this very data directory. Call it before the node registers its new process.
