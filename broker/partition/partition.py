@@ -656,7 +656,7 @@ class Partition:
             done(ErrorCode.NONE, -1, self.last_stable_offset if read_committed else marks.high_watermark, group.term)
         elif timestamp_ms in (EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD):
             offset = self._boundary(timestamp_ms)
-            done(ErrorCode.NONE, -1, offset, self._epoch_at(offset))
+            done(ErrorCode.NONE, -1, offset, self.epoch_at(offset))
         elif (timestamp_ms >= 0 or timestamp_ms == MAX_TIMESTAMP) and self.survey.delays_seeks:
 
             def again(succeeded: bool) -> None:
@@ -699,7 +699,8 @@ class Partition:
         last = remote[-1][0] if remote else -1
         return list(remote) + [(term, first_offset) for term, _, first_offset in self._group.log.term_runs() if term > last]
 
-    def _epoch_at(self, offset: int) -> int:
+    def epoch_at(self, offset: int) -> int:
+        """Return the leader epoch in which the offset was written, or -1."""
         epoch = -1
         for term, first_offset in self.epochs():
             if first_offset > offset:

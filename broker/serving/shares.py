@@ -121,6 +121,7 @@ class ShareRequest:
                 else:
                     if self.session.prefetches:
                         self.session.holding[partition_id] = None
+                        verdicts.check_same_records(queue, acknowledgements)
                         verdicts.reclaim(queue, self.session.member, acknowledgements, self.session.calls)
                     verdicts.acknowledge(queue, self.session.member, acknowledgements, partial(finish, partition_id))
             except KafkaError as error:

@@ -22,6 +22,8 @@ RECLAIM_MS = 2_000
 
 NO_DELAY = -1
 """In an acknowledgement: the group's backoff applies."""
+NO_LEADER_EPOCH = -1
+"""In an acknowledgement: the member has got the records in this session, or does not know their epoch."""
 DELAY_MS_MAX = 365 * 86_400_000
 FAILURES_MAX = 4095
 """A leader counts the failures of a record up to this number."""

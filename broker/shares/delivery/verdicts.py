@@ -11,7 +11,15 @@ from broker.shares.delivery.queue import Queue
 from broker.shares.state.acknowledgements import Acknowledgement
 from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import CANCELLED, NO_DELAY, CallRules, Verdict, shortened
+from chronik._kafka.sharing import CANCELLED, NO_DELAY, NO_LEADER_EPOCH, CallRules, Verdict, shortened
+
+
+def check_same_records(queue: Queue, acknowledgements: Sequence[Acknowledgement]) -> None:
+    """Raise KafkaError for a verdict on a job that a restore has taken away: a new job may have its offset."""
+    for one in acknowledgements:
+        if one.leader_epoch != NO_LEADER_EPOCH and queue.partition.epoch_at(one.stop - 1) > one.leader_epoch:
+            text = f"The record that this member has of offset {one.stop - 1} is gone: the cluster was restored to an earlier state."
+            raise KafkaError(ErrorCode.INVALID_RECORD_STATE, text)
 
 
 def reclaim(queue: Queue, member: str, acknowledgements: Sequence[Acknowledgement], calls: CallRules) -> None:

@@ -7,7 +7,7 @@ from itertools import groupby
 from typing import NamedTuple, Protocol
 
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import DELAY_MS_MAX, NO_DELAY, Verdict
+from chronik._kafka.sharing import DELAY_MS_MAX, NO_DELAY, NO_LEADER_EPOCH, Verdict
 
 EVENTS = {
     Verdict.GAP: "skipped",
@@ -35,6 +35,8 @@ class Acknowledgement(NamedTuple):
     """The member releases the jobs, but they have not failed."""
     is_late: bool = False
     """The member has accepted this job when it began, and now reports its failure."""
+    leader_epoch: int = NO_LEADER_EPOCH
+    """The records that the member has were written in this epoch, or earlier."""
 
     @property
     def is_failure(self) -> bool:
@@ -52,6 +54,7 @@ class Batch(Protocol):
     delay_ms: int
     is_postponed: bool
     is_late: bool
+    leader_epoch: int
 
 
 def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Acknowledgement]:
@@ -72,6 +75,7 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
             if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
-            found.append(Acknowledgement(first, stop, _VERDICTS[kind], batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late))
+            verdict = _VERDICTS[kind]
+            found.append(Acknowledgement(first, stop, verdict, batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late, batch.leader_epoch))
             first = stop
     return found

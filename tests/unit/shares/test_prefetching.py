@@ -206,3 +206,16 @@ def test_random_steps_of_workers(seed):
         model.bench.until(lambda: not model.bench.jobs().dying)
         jobs = model.bench.jobs()
         assert (jobs.unfinished, jobs.locked, jobs.dead) == (len(model.jobs), len(model.jobs) - len(model.held(None)), model.dead)
+
+
+def test_a_verdict_is_refused_if_its_offset_was_written_after_the_epoch_that_it_names():
+    bench = queue(1)
+    assert list(Worker(bench, "a").fetch()) == [0]
+    earlier = {"leader_epoch": bench.partition().leader_epoch}
+    bench.restart()
+    bench.produce(1)
+    worker = Worker(bench, "a")
+    assert worker.say(0, Verdict.RENEW) == ErrorCode.NONE
+    assert worker.acknowledge((1, 1, Verdict.ACCEPT, earlier)) == ErrorCode.INVALID_RECORD_STATE
+    assert worker.acknowledge((0, 0, Verdict.ACCEPT, earlier)) == ErrorCode.NONE
+    assert list(worker.fetch(max_wait_ms=2 * RECLAIM_MS)) == [1]

@@ -9,7 +9,7 @@ from math import inf
 from typing import NamedTuple
 
 from chronik._kafka.records.reader import Record
-from chronik._kafka.sharing import NO_DELAY, CallRules, Ending, Verdict
+from chronik._kafka.sharing import NO_DELAY, NO_LEADER_EPOCH, CallRules, Ending, Verdict
 
 GATHER_S = 0.025
 """An acknowledgement goes at once, unless others have gone in this time. Each request with some costs a commit."""
@@ -59,6 +59,8 @@ class Job:
     is_postponed: bool = False
     ending: int = Ending.UNKNOWN
     """Its last delivery has had this `Ending`."""
+    leader_epoch: int = NO_LEADER_EPOCH
+    """Its record was written in this epoch, or earlier."""
     repeats_attempt: bool = False
     """The leader has counted a crash that another job may have caused. This delivery has the number of that one, and its failure counts no more."""
 
@@ -181,7 +183,9 @@ class Holdings:
         elif job.verdict == Verdict.ACCEPT:
             key = job.source, job.record.offset
             self.forget(job)
-            late = Job(job.source, job.record, job.delivery, now_s, Verdict.ACCEPT, reason=reason, is_late=True)
+            late = Job(
+                job.source, job.record, job.delivery, job.arrived_s, Verdict.ACCEPT, reason=reason, leader_epoch=job.leader_epoch, is_late=True
+            )
             self._locked.setdefault(key, late)
             self._send(late, max(now_s, self._gathers_until_s(late, Verdict.ACCEPT)))
 
@@ -232,6 +236,9 @@ class Holdings:
         """A record has arrived. If it is here already, its lock was lost and has come back."""
         key = job.source, job.record.offset
         known = self._locked.get(key)
+        if known is not None and _is_another_record(known, job):
+            self.lose(known)
+            known = None
         if known is not None and known.verdict != Verdict.RELEASE:
             self._send(known, now_s)
             return
@@ -348,3 +355,8 @@ class Holdings:
         if self._holds(job):
             self._due.setdefault(job.source, {})[job] = None
             self.due_at[job.source] = min(at_s, self.due_at.get(job.source, inf))
+
+
+def _is_another_record(known: Job, job: Job) -> bool:
+    """Return whether a restored cluster has given the offset of `known` to a new record."""
+    return job.leader_epoch > known.leader_epoch and job.record != known.record

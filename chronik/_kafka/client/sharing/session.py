@@ -11,8 +11,9 @@ from chronik._kafka.client.sharing.channels import Channel
 from chronik._kafka.client.sharing.holdings import Job, TopicIdPartition
 from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
 from chronik._kafka.protocol.primitives import Buffer
+from chronik._kafka.records.batch import HEADER
 from chronik._kafka.records.reader import Record, RecordError, read_batch, split_batches
-from chronik._kafka.sharing import CLOSE, EPOCH_MAX, OPEN, PREFETCH, CallRules, Verdict
+from chronik._kafka.sharing import CLOSE, EPOCH_MAX, NO_LEADER_EPOCH, OPEN, PREFETCH, CallRules, Verdict
 
 WAIT_MS = 500
 IDLE_WAIT_S = 30.0
@@ -66,6 +67,7 @@ class ShareSession:
         self._member = member
         self._calls = calls
         self._epoch = OPEN
+        self._opened_s = monotonic()
         self._sent: dict[int, _Sent] = {}
         self._fetched: frozenset[TopicIdPartition] = frozenset()
         self._sources: dict[tuple[bytes, int], TopicIdPartition] = {}
@@ -86,7 +88,7 @@ class ShareSession:
         self._fetched = sources
         topics = []
         for source, own in (added | by_source).items():
-            batches = _batches(share_fetch.AcknowledgementBatch, own)
+            batches = _batches(share_fetch.AcknowledgementBatch, own, self._opened_s)
             partition = share_fetch.FetchPartition(partition_index=source.number, acknowledgement_batches=batches)
             topics.append(share_fetch.FetchTopic(topic_id=source.topic_id, partitions=[partition]))
         request = share_fetch.ShareFetchRequest(
@@ -114,7 +116,7 @@ class ShareSession:
         by_source = _by_source(acks)
         topics = []
         for source, own in by_source.items():
-            batches = _batches(share_acknowledge.AcknowledgementBatch, own)
+            batches = _batches(share_acknowledge.AcknowledgementBatch, own, self._opened_s)
             partition = share_acknowledge.AcknowledgePartition(partition_index=source.number, acknowledgement_batches=batches)
             topics.append(share_acknowledge.AcknowledgeTopic(topic_id=source.topic_id, partitions=[partition]))
         renews = any(verdict.keeps_lock for _, verdict in acks)
@@ -174,12 +176,14 @@ def _refusal(action: str, source: TopicIdPartition, code: int, message: str | No
     return LeaderRefusedError(f"{action} records of {source.topic}-{source.number}", code, message)
 
 
-def _readable_records(batches: Buffer) -> tuple[dict[int, Record], bool]:
-    """Return the records by offset, and whether these are all. An unreadable batch does not affect those after it."""
+def _readable_records(batches: Buffer) -> tuple[dict[int, Record], bool, int]:
+    """Return the records by offset, whether these are all, and their latest leader epoch. An unreadable batch does not affect those after it."""
+    leader_epoch = NO_LEADER_EPOCH
     records: dict[int, Record] = {}
     are_all_readable = True
     try:
         for batch in split_batches(batches):
+            leader_epoch = max(leader_epoch, HEADER.unpack_from(batch)[2])
             try:
                 for record in read_batch(batch):
                     records[record.offset] = record
@@ -187,12 +191,12 @@ def _readable_records(batches: Buffer) -> tuple[dict[int, Record], bool]:
                 are_all_readable = False
     except RecordError:
         are_all_readable = False
-    return records, are_all_readable
+    return records, are_all_readable, leader_epoch
 
 
 def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterator[Job]:
     """An offset without a readable record gets its final verdict at once."""
-    records, are_all_readable = _readable_records(result.records or b"")
+    records, are_all_readable, leader_epoch = _readable_records(result.records or b"")
     without_record = Verdict.GAP if are_all_readable else Verdict.REJECT
     now_s = monotonic()
     for acquired in result.acquired_records:
@@ -206,9 +210,10 @@ def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterat
                     is_urgent=result.is_urgent,
                     is_quiet=result.is_quiet,
                     ending=acquired.ending,
+                    leader_epoch=leader_epoch,
                 )
             else:
-                yield Job(source, Record(offset, -1, None, None), acquired.delivery_count, now_s, without_record)
+                yield Job(source, Record(offset, -1, None, None), acquired.delivery_count, now_s, without_record, leader_epoch=leader_epoch)
 
 
 def _by_source(acks: Collection[Acknowledgement]) -> dict[TopicIdPartition, list[Acknowledgement]]:
@@ -218,17 +223,25 @@ def _by_source(acks: Collection[Acknowledgement]) -> dict[TopicIdPartition, list
     return by_source
 
 
-def _batches(kind: type[Any], acks: Collection[Acknowledgement]) -> list[Any]:
+def _epoch_to_check(job: Job, opened_s: float) -> int:
+    """Return the epoch of a job from an earlier session. The cluster may have been restored since, and have a new job at its offset."""
+    return job.leader_epoch if job.arrived_s <= opened_s else NO_LEADER_EPOCH
+
+
+def _batches(kind: type[Any], acks: Collection[Acknowledgement], opened_s: float) -> list[Any]:
     """Consecutive offsets with the same verdict and note share a batch."""
     batches: list[Any] = []
     previous = None
-    notes = ((job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed), job.is_late) for job, verdict in acks)
+    notes = (
+        (job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed, _epoch_to_check(job, opened_s)), job.is_late)
+        for job, verdict in acks
+    )
     for offset, content, is_late in sorted(notes):
         continues = content == previous and batches[-1].last_offset + 1 == offset and not is_late and not batches[-1].is_late
         if continues:
             batches[-1].last_offset = offset
         else:
-            verdict, reason, delay_ms, is_postponed = previous = content
-            note = {"reason": reason, "delay_ms": delay_ms, "is_postponed": is_postponed, "is_late": is_late}
+            verdict, reason, delay_ms, is_postponed, leader_epoch = previous = content
+            note = {"reason": reason, "delay_ms": delay_ms, "is_postponed": is_postponed, "is_late": is_late, "leader_epoch": leader_epoch}
             batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict.value], **note))
     return batches

@@ -27,7 +27,7 @@ _S_qqB = Struct(">qqB")
 
 
 class AcknowledgementBatch(Structure):
-    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late")
+    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late", "leader_epoch")
 
     first_offset: int
     last_offset: int
@@ -36,6 +36,7 @@ class AcknowledgementBatch(Structure):
     delay_ms: int
     is_postponed: bool
     is_late: bool
+    leader_epoch: int
 
     def __init__(
         self,
@@ -47,6 +48,7 @@ class AcknowledgementBatch(Structure):
         delay_ms: int = -1,
         is_postponed: bool = False,
         is_late: bool = False,
+        leader_epoch: int = -1,
     ) -> None:
         self.first_offset = first_offset
         self.last_offset = last_offset
@@ -55,6 +57,7 @@ class AcknowledgementBatch(Structure):
         self.delay_ms = delay_ms
         self.is_postponed = is_postponed
         self.is_late = is_late
+        self.leader_epoch = leader_epoch
 
 
 class AcknowledgePartition(Structure):
@@ -250,6 +253,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         delay_ms = -1
         is_postponed = False
         is_late = False
+        leader_epoch = -1
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -291,6 +295,11 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
                     position += 1
                     if position != _tag_end:
                         raise bad_tag("AcknowledgementBatch.is_late", position, _tag_end)
+                elif _tag == 10004:
+                    leader_epoch = _S_i.unpack_from(buffer, position)[0]
+                    position += 4
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.leader_epoch", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(AcknowledgementBatch)
@@ -301,6 +310,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         item.delay_ms = delay_ms
         item.is_postponed = is_postponed
         item.is_late = is_late
+        item.leader_epoch = leader_epoch
         append(item)
     return items, position
 
@@ -417,7 +427,7 @@ def _encode_acknowledgement_batch_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             out += pack_numbers(_items, "b")
-        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late:
+        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late or item.leader_epoch != -1:
             _count = 0
             _section = bytearray()
             if item.reason != '':
@@ -446,6 +456,11 @@ def _encode_acknowledgement_batch_list_v1(out, items):
                 _body = bytearray()
                 _body += _S_t.pack(item.is_late)
                 write_tag(_section, 10003, _body)
+            if item.leader_epoch != -1:
+                _count += 1
+                _body = bytearray()
+                _body += _S_i.pack(item.leader_epoch)
+                write_tag(_section, 10004, _body)
             write_uvarint(out, _count)
             out += _section
         else:
