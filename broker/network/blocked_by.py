@@ -13,5 +13,6 @@ MEMORY: Final = 32  # the memory budget is short, and this connection holds more
 TURN: Final = 64  # it waits in the queue of `Turns`
 QUOTA: Final = 128  # its client has exceeded a quota
 PIECES: Final = 256  # a large response is being encrypted piece by piece
+PIPELINED: Final = 512  # the next request runs alone, and an earlier one that is pipelined has no response yet
 
 STOPS_READING: Final = IN_FLIGHT | WRITE | PRESSURE | CLOSING | MEMORY | QUOTA

@@ -1,5 +1,8 @@
 """One client connection: decides when its frames (`FrameReader`) are dispatched, and puts the responses into its `Outbox` in the order of requests.
 
+Every frame joins one queue, and only `_dispatch_waiting` takes frames from it. So no frame can pass another, whatever blocks or unblocks the
+connection. A request that is not pipelined runs alone: after all earlier requests have ended, and before any later one begins.
+
 The connection reports the memory that it holds to the node's memory budget. While the budget is short, a connection that holds more than its share is
 not read. Runs on the loop thread.
 """
@@ -32,6 +35,7 @@ from broker.network.turns import AROUND_NS, TURN_SHARE_NS, CpuMeter, Share, Turn
 from broker.security.acls import Rights
 from broker.security.session import Session
 from chronik._base.address import is_wildcard
+from chronik._base.errors import check
 from wal.entry import Buffer
 
 log = logging.getLogger("chronik_server")
@@ -47,6 +51,7 @@ class Listener(Protocol):
     stats: NetworkStats
     pressure: Pressure
     steady_keys: set[int]
+    pipelined_keys: set[int]
     steady_turns: Turns
     administrative_turns: Turns
     cpu: CpuMeter
@@ -75,18 +80,21 @@ class Connection(asyncio.BufferedProtocol):
     Invariants:
     - `slots`: requests in the order of arrival, from the oldest one without a response on. With `any_order`, a response passes the others.
     - `in_flight_bytes`: sizes of the requests in `slots` without a response, and of the responses that wait behind them.
-    - `_waiting`: frames to dispatch, each with the time when it was received; empty unless `blocked`.
+    - `_waiting`: frames to dispatch, each with its number and the time when it was received. Empty unless `blocked`, or a turn is scheduled.
+    - `_received_frames`, `_dispatched_frames`: numbers of the last frame of each kind. `_answered_frame`: that of the last response.
     - `_dispatching`: while True, responses gather in `_out`; they are sent together when all received frames are dispatched.
     - `_received_bytes`: bytes received so far. They show that a client is not stuck.
     - `held_bytes`: memory last reported to the budget.
     - `turn_ns`: time that its requests have taken in this turn of the event loop. `_used_until_ns`: end of the last one.
-    - `received_ns`: when the request that is being dispatched was received; 0 if it did not have to wait.
+    - `received_ns`: when the request that is being dispatched was received. `_split_ns`: the same for bytes that are split late, else 0.
     - `dispatch`: handles complete frames; before a login, only its own. `session`: the login. `rights`: see `broker.serving.authorization`.
     """
 
     __slots__ = (
+        "_answered_frame",
         "_closed",
         "_deadlines",
+        "_dispatched_frames",
         "_dispatching",
         "_listener",
         "_out",
@@ -94,6 +102,8 @@ class Connection(asyncio.BufferedProtocol):
         "_reader",
         "_reading",
         "_received_bytes",
+        "_received_frames",
+        "_split_ns",
         "_tls",
         "_transport",
         "_turn_scheduled",
@@ -133,7 +143,11 @@ class Connection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._tls: Any = None
         self._read_ahead: ReadAhead | None = None
-        self._waiting: deque[tuple[Buffer, int]] = deque()
+        self._waiting: deque[tuple[Buffer, int, int]] = deque()
+        self._received_frames = 0
+        self._dispatched_frames = 0
+        self._answered_frame = 0
+        self._split_ns = 0
         self.waiting_bytes = self.held_bytes = 0
         self._received_bytes = 0
         self._turn_scheduled = self._dispatching = False
@@ -314,23 +328,54 @@ class Connection(asyncio.BufferedProtocol):
             self.abort(f"no memory for a request of {frame.length} bytes: {error}")
 
     def received(self, frame: Buffer) -> None:
-        """Dispatch a complete frame, or queue it while the connection is blocked."""
+        """Queue a complete frame, and dispatch what the connection's state allows."""
         if _is_produce(frame):
             self.produces = True
             if self._listener.pressure.paused:
                 self.blocked |= blocked_by.PRESSURE
-        elif not self.blocked and (self.steady.turns.full or self.administrative.turns.full):
-            self._wait_if_full(frame)
-        if self.blocked:
-            self._waiting.append((frame, time.perf_counter_ns()))
-            self.waiting_bytes += len(frame)
-        else:
+        self._received_frames += 1
+        self._waiting.append((frame, self._received_frames, self._split_ns or time.perf_counter_ns()))
+        self.waiting_bytes += len(frame)
+        self._dispatch_waiting()
+
+    def _dispatch_waiting(self) -> None:
+        """Pass the oldest frames to their handlers, until the connection is blocked."""
+        waiting = self._waiting
+        while waiting and not self.blocked:
+            frame, number, received_ns = waiting[0]
+            if not _is_produce(frame):
+                self._maybe_block_for(frame[1])
+            elif self._listener.pressure.paused:
+                self.blocked |= blocked_by.PRESSURE
+            if self.blocked:
+                return
+            waiting.popleft()
+            self.waiting_bytes -= len(frame)
+            if number != self._dispatched_frames + 1:
+                check(False, f"{self.peer}: request {number} is dispatched after {self._dispatched_frames}")
+            self._dispatched_frames = number
+            self.received_ns = received_ns
             self.dispatch(self, frame)
+
+    def _maybe_block_for(self, key: int) -> None:
+        """Block the connection if a request of this API must wait for earlier requests, or for other connections."""
+        listener = self._listener
+        runs_alone = key not in listener.pipelined_keys and not self.any_order
+        if runs_alone and self.slots and self._has_pipelined_request():
+            self.blocked |= blocked_by.PIPELINED
+            return
+        share = self.steady if key in listener.steady_keys else self.administrative
+        if share.turns.full:
+            self._end_turn(share)
+
+    def _has_pipelined_request(self) -> bool:
+        return any(request.route.pipelined and not request.done for request in self.slots)
 
     # Responding
 
     def admit(self, request: Request) -> None:
         """Register a new request, which reserves its place in the order of responses."""
+        request.frame_number = self._dispatched_frames
         self.slots.append(request)
         self.in_flight_bytes += request.size
         self._listener.stats.requests_in_flight += 1
@@ -360,6 +405,9 @@ class Connection(asyncio.BufferedProtocol):
             out = self._out.parts
             while slots and slots[0].done:
                 first = slots.popleft()
+                if first.frame_number < self._answered_frame and not self.any_order:
+                    check(False, f"{self.peer}: the response to request {first.frame_number} follows that to {self._answered_frame}")
+                self._answered_frame = first.frame_number
                 out.extend(first.parts)
                 self._out.size += first.parts_size
                 self.in_flight_bytes -= first.parts_size
@@ -376,6 +424,8 @@ class Connection(asyncio.BufferedProtocol):
             limits = self._listener.limits
             if blocked & blocked_by.EXCLUSIVE and request.exclusive:
                 blocked &= ~blocked_by.EXCLUSIVE
+            if route.pipelined:
+                blocked &= ~blocked_by.PIPELINED  # `_dispatch_waiting` looks for others
             if (
                 blocked & blocked_by.IN_FLIGHT
                 and self.in_flight_bytes <= limits.in_flight_bytes // 2
@@ -403,8 +453,11 @@ class Connection(asyncio.BufferedProtocol):
             self.blocked &= ~blocked_by.PIECES
 
     def resume(self, request: Request) -> None:
-        """Dispatch the frames behind `request`, although it has no response yet."""
+        """Dispatch the frames behind `request`, although it has no response yet. `request` may be a part of the newest request."""
+        if not request.exclusive or not self.slots:
+            return
         request.exclusive = False
+        self.slots[-1].exclusive = False
         self.blocked &= ~blocked_by.EXCLUSIVE
         self._schedule_turn()
 
@@ -425,11 +478,6 @@ class Connection(asyncio.BufferedProtocol):
         self.turn_ns += elapsed_ns
         if self.turn_ns > TURN_SHARE_NS:
             self._end_turn(self.steady)  # the next request may be a steady one
-
-    def _wait_if_full(self, frame: Buffer) -> None:
-        share = self.steady if frame[1] in self._listener.steady_keys else self.administrative
-        if share.turns.full:
-            self._end_turn(share)
 
     def _end_turn(self, share: Share) -> None:
         """Handle further requests when this connection is the next in the queue of `share`."""
@@ -468,23 +516,14 @@ class Connection(asyncio.BufferedProtocol):
             self._write_piece()
         if self._out.unsent_bytes > _REPORT_STEP_BYTES:
             self._out.recount(self._transport)
-        waiting = self._waiting
-        if (waiting or self._reader.unsplit_ns) and not self.blocked:
+        if (self._waiting or self._reader.unsplit_ns) and not self.blocked:
             self._dispatching = True
-            while waiting and not self.blocked:
-                if not _is_produce(waiting[0][0]):
-                    self._wait_if_full(waiting[0][0])
-                elif self._listener.pressure.paused:
-                    self.blocked |= blocked_by.PRESSURE
-                if self.blocked:
-                    break
-                frame, self.received_ns = waiting.popleft()
-                self.waiting_bytes -= len(frame)
-                self.dispatch(self, frame)
+            self._dispatch_waiting()
             if self._reader.unsplit_ns and not self.blocked:
-                self.received_ns, self._reader.unsplit_ns = self._reader.unsplit_ns, 0
+                self._split_ns = self._reader.unsplit_ns
+                self._reader.unsplit_ns = 0
                 self._reader.split(self._listener.receive_view, 0, self)
-            self.received_ns = 0
+                self._split_ns = 0
             self._dispatching = False
             if self._out.parts:
                 self._out.flush(self._transport)

@@ -48,7 +48,20 @@ class Dispatcher:
     `meter`: if set, it sees every request before its handler. For quotas.
     """
 
-    __slots__ = ("_now_ns", "_routes", "_started_bytes", "_stats", "_tasks", "_unknown", "cpu", "intercept", "meter", "steady_keys", "warn")
+    __slots__ = (
+        "_now_ns",
+        "_routes",
+        "_started_bytes",
+        "_stats",
+        "_tasks",
+        "_unknown",
+        "cpu",
+        "intercept",
+        "meter",
+        "pipelined_keys",
+        "steady_keys",
+        "warn",
+    )
 
     def __init__(self, stats: NetworkStats, now_ns: Callable[[], int] = time.perf_counter_ns) -> None:
         self._stats = stats
@@ -59,6 +72,7 @@ class Dispatcher:
         self._started_bytes = 0  # since abandoned tasks were last counted
         self._unknown = Route(-1, "unknown", (0, -1), NEVER_FLEXIBLE, lambda request: None, advertised=(0, -1), flexible_response_from=NEVER_FLEXIBLE)
         self.steady_keys: set[int] = set()
+        self.pipelined_keys: set[int] = set()
         self.intercept: Handler | None = None
         self.meter: Callable[[Request], None] | None = None
         self.warn: Callable[[str], None] = log.warning
@@ -73,6 +87,8 @@ class Dispatcher:
             route.fail = self.fail
             if not route.administrative:
                 self.steady_keys.add(route.key)
+            if route.pipelined:
+                self.pipelined_keys.add(route.key)
 
     @property
     def stats(self) -> NetworkStats:

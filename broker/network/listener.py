@@ -92,6 +92,7 @@ class KafkaListener:
         "max_connections",
         "memory",
         "opened",
+        "pipelined_keys",
         "port",
         "pressure",
         "receive_view",
@@ -112,6 +113,7 @@ class KafkaListener:
     ) -> None:
         self.dispatch: Callable[[Connection, Buffer], None] = dispatcher.dispatch
         self.steady_keys = dispatcher.steady_keys
+        self.pipelined_keys = dispatcher.pipelined_keys
         self.cpu = dispatcher.cpu
         self._clock = clock
         self._paused_ms = 0  # Sweeps were this late in all. No client was read in that time, so it counts for no time limit.

@@ -51,7 +51,7 @@ class ClientConnection(Protocol):
     via: ListenerConfig
     """The listener that it came through."""
     received_ns: int
-    """When the request that is being handled was received, 0 if it did not have to wait."""
+    """When the request that is being handled was received."""
     steady: Share
     administrative: Share
     session: Session | None
@@ -131,6 +131,7 @@ class Request:
     `on_end`: releases what the handler holds if the client disconnects or the handler fails.
     `exclusive`: later requests of the connection wait until this one ends, or until `connection.resume` is called.
     `ended(request)`: called when the request ends. Usually `connection.completed`.
+    `frame_number`: its position among the requests of its connection.
     `head_bytes`: size of the length prefix and the response header.
     `pinned_bytes`: memory that the response keeps alive beyond its own size.
     `continues`: this is the second or a later part of a large request. The first part has used up the limits per request.
@@ -149,6 +150,7 @@ class Request:
         "ended",
         "error_response",
         "exclusive",
+        "frame_number",
         "head_bytes",
         "on_end",
         "parts",
@@ -182,6 +184,7 @@ class Request:
         self.ended: Callable[[Request], None] = connection.completed
         self.on_end: Callable[[], None] | None = None
         self.started_ns = 0
+        self.frame_number = 0
 
     @property
     def kept_bytes(self) -> int:

@@ -140,7 +140,65 @@ def test_requests_behind_a_request_that_is_not_pipelined_wait() -> None:
     assert client.transport.paused, "to notice a disconnect would drop the Produce"
     server.requests[0].reply(b"")
     server.clock.turn()
+    assert server.bodies == [b"a", b"b"]
+
+
+def test_a_request_that_is_not_pipelined_waits_for_all_earlier_ones() -> None:
+    server = Server()
+    client = server.client()
+    client.feed(client.frame(PRODUCE, 1, b"a") + client.frame(PRODUCE, 1, b"b") + client.frame(FETCH, 1, b"c") + client.frame(PRODUCE, 1, b"d"))
+    server.requests[0].reply(b"")
+    server.clock.turn()
+    assert server.bodies == [b"a", b"b"]
+    server.requests[1].reply(b"")
+    server.clock.turn()
     assert server.bodies == [b"a", b"b", b"c"]
+
+
+UNBLOCKINGS = {
+    "a response": (lambda client: client.feed(client.frame(FETCH, 1, b"", 0)), lambda server, client: server.requests[0].reply_nothing()),
+    "a request that lets others pass": (
+        lambda client: client.feed(client.frame(FETCH, 1, b"", 0)),
+        lambda server, client: (client.connection.resume(server.requests[0]), server.requests[0].reply_nothing()),
+    ),
+    "a pipelined response": (lambda client: client.feed(client.frame(PRODUCE, 1, b"", 0)), lambda server, client: server.requests[0].reply_nothing()),
+    "a quota": (lambda client: client.connection.mute(True), lambda server, client: client.connection.mute(False)),
+    "a client that reads": (lambda client: client.connection.pause_writing(), lambda server, client: client.connection.resume_writing()),
+}
+
+
+@pytest.mark.parametrize("cause", UNBLOCKINGS)
+def test_a_frame_that_arrives_just_after_the_unblocking_passes_no_waiting_one(cause) -> None:
+    block, unblock = UNBLOCKINGS[cause]
+    server = Server()
+    client = server.client()
+    block(client)
+    client.feed(client.frame(METADATA, 1, b""))
+    unblock(server, client)
+    client.feed(client.frame(METADATA, 1, b""))
+    assert numbers(client) == [1, 2]
+
+
+def test_a_request_cannot_release_the_frames_behind_a_later_one() -> None:
+    server = Server()
+    client = server.client()
+    client.feed(client.frame(FETCH, 1, b"a") + client.frame(FETCH, 1, b"b") + client.frame(FETCH, 1, b"c"))
+    for _ in range(2):
+        client.connection.resume(server.requests[0])
+        server.clock.turn()
+    assert server.bodies == [b"a", b"b"]
+
+
+def test_a_frame_out_of_order_closes_the_connection_before_it_acts(caplog: pytest.LogCaptureFixture) -> None:
+    server = Server()
+    client = server.client()
+    client.feed(client.frame(FETCH, 1, b"a") + client.frame(FETCH, 1, b"b") + client.frame(FETCH, 1, b"c"))
+    client.connection._waiting.reverse()
+    server.requests[0].reply(b"")
+    server.clock.turn()
+    assert server.bodies == [b"a"]
+    assert client.transport.aborted
+    assert "request 3 is dispatched after 1" in caplog.text
 
 
 def test_other_connections_are_handled_between_many_requests_of_one() -> None:

@@ -151,7 +151,10 @@ def test_a_connection_is_not_closed_for_records_ahead_of_a_request_that_waits() 
     send_while_read(client, client.frame(PRODUCE, 1, bytes(MIB)) + client.frame(FETCH, 1, b""))
     server.budget.account("log").set(49 * MIB)
     server.clock.advance(60_000)
-    assert len(server.requests) == 2 and not client.transport.closing
+    assert not client.transport.closing
+    server.requests[0].reply(b"done")
+    server.clock.turn()
+    assert len(server.requests) == 2
 
 
 def test_a_connection_is_not_closed_for_requests_that_the_node_has_not_handled() -> None:
