@@ -115,6 +115,7 @@ COMPILED = (
     "broker/partition/producers",
     "broker/partition/read_cache",
     "broker/partition/reading",
+    "broker/partition/resends",
     "broker/partition/rolling",
     "broker/partition/run_table",
     "broker/partition/transactions",

@@ -136,9 +136,9 @@ class ProduceHandler:
         elif version < 7 and records[_ATTRIBUTES_LOW_BYTE] & 7 == _ZSTD:
             done(AppendResult(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, message="zstd needs Produce version 7 or later (KIP-110)."))
         elif transactional_id:
-            found.append_transactional(records, body.acks, transactional_id, version >= FIRST_VERSION_ADDS, done)
+            found.append_transactional(records, body.acks, transactional_id, version >= FIRST_VERSION_ADDS, done, request.connection.peer)
         else:
-            found.append(records, body.acks, done)
+            found.append(records, body.acks, done, request.connection.peer)
 
     def _refusal(self, request: Request, key: TopicKey, records: memoryview | None, transactional_id: str | None) -> KafkaError | None:
         """The error if ACLs do not allow the client to write these records."""

@@ -108,11 +108,13 @@ class Partition(Protocol):
     @property
     def leader_epoch(self) -> int: ...
 
-    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None]) -> None:
+    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "") -> None:
         """Append the batches of one Produce request. `records` must be writable and belongs to the partition from now on.
 
         acks: -1 = committed on a majority (and min.insync.replicas), 1 = flushed on the leader, 0 = `done` is called at once. `done` is called
         exactly once, for errors possibly before `append` returns.
+
+        `connection`: the client's address and port. Call this for the requests of a connection in the order of their arrival.
         """
 
     def propose(self, command: Command | MakeCommand, done: CommandDone | None = None) -> None:
@@ -132,13 +134,12 @@ class Partition(Protocol):
     def advance_log_start(self, offset: int, done: Callable[[ErrorCode, int], None]) -> None:
         """Delete the records below `offset` (-1: below the high watermark). Calls done(error, log start offset) when this is committed."""
 
-    def remember_refusal(self) -> None:
-        """Note that a batch was refused and will be retried. For a few seconds, later batches of its producer cannot overtake it.
+    def note_intercepted(self, records: Buffer, connection: str) -> None:
+        """Note that an injected fault refuses or delays these batches, so that later ones of their producer cannot overtake them."""
 
-        An unknown producer may otherwise begin with any sequence, and librdkafka would then report the refused batch as delivered.
-        """
-
-    def append_transactional(self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None]) -> None:
+    def append_transactional(
+        self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None], connection: str = ""
+    ) -> None:
         """Like `append`, after the transaction coordinator has confirmed that the partition belongs to the transaction (KIP-890). `add` adds it."""
 
     def enter_transaction(self, transactional_id: str, producer: tuple[int, int], add: bool, then: Then) -> None:

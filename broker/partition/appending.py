@@ -6,9 +6,9 @@ Errors returned to producers, and why:
 - REQUEST_TIMED_OUT means unknown: leadership was lost after the batches were proposed. Even an entry that is truncated here may exist on another
   replica and be committed later (Raft, figure 8). Idempotent producers retry and get the original offset. Kafka returns NOT_LEADER_OR_FOLLOWER here.
 - A retried batch gets its original offset, whatever its acks, but only after the original is committed.
-- NOT_LEADER_OR_FOLLOWER also answers a batch with a sequence gap, if this replica refused a batch or became leader a few seconds ago: the missing
-  batches may have been refused and will be retried. Kafka returns OUT_OF_ORDER_SEQUENCE_NUMBER at once; librdkafka then starts a new epoch and sends
-  batches again that are already in the log (its issue 4953).
+- NOT_LEADER_OR_FOLLOWER also answers a batch with a sequence gap, until its resend shows that no earlier batch will come (`resends.py`). Kafka
+  returns OUT_OF_ORDER_SEQUENCE_NUMBER at once; librdkafka then starts a new epoch and sends batches again that are already in the log (its issue
+  4953). Kafka also accepts any sequence from an unknown producer at once; librdkafka then reports the missing batches as delivered.
 
 All batches of a request are appended or none.
 """
@@ -46,8 +46,6 @@ from wal.entry import Buffer, EntryKind
 MAX_RECORDS_PER_ENTRY: Final = 0x7FFFFFFF
 ENTRY_BATCHES_MAX: Final = 2_000
 """An entry is applied and searched in one turn of the event loop, batch by batch. 16 MiB could hold 240,000 of them."""
-GAP_GRACE_MS: Final = 5_000
-"""A client has several requests in flight when the first is refused. The others arrive within milliseconds, the retry a little later."""
 MARKER_AHEAD_MS_MAX: Final = 3_600_000
 """A marker that is dated further ahead would stop retention until then, so it gets the leader's time instead of the coordinator's."""
 _SLICE_BYTES: Final = 16 * 1024 * 1024
@@ -58,7 +56,7 @@ _UNKNOWN: Final = AppendResult(
     ErrorCode.REQUEST_TIMED_OUT, message="leadership was lost before the commit was confirmed; the records may or may not be committed"
 )
 _EARLIER_MISSING: Final = AppendResult(
-    ErrorCode.NOT_LEADER_OR_FOLLOWER, message="an earlier batch of the producer was just refused; nothing was appended, retry both batches"
+    ErrorCode.NOT_LEADER_OR_FOLLOWER, message="earlier batches of the producer may be missing; nothing was appended, retry from the oldest one"
 )
 _RESTORING: Final = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER, message="the topic is being restored from a backup")
 _REPLACED: Final = AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER, message="a restore has replaced this topic; it can only be read")
@@ -104,7 +102,6 @@ class Appender:
         "_preparer",
         "_producers",
         "_proposed_end",
-        "_refused_ms",
         "_term",
         "_waiting_commit",
         "_waiting_flush",
@@ -144,7 +141,6 @@ class Appender:
         self._pending: list[_Pending] = []
         self._pending_records = 0
         self._proposed_end = 0
-        self._refused_ms = -GAP_GRACE_MS
         self._waiting_commit = AppendQueue()
         self._waiting_flush = AppendQueue()
         self._waiting_isr: list[tuple[int, WaitingAppend]] = []
@@ -172,12 +168,12 @@ class Appender:
         done: Callable[[AppendResult], None],
         verification: Verification | None = None,
         prepared: bool = False,
-        waited_ms: int = 0,
+        is_resend: bool = False,
     ) -> None:
         """See `broker.partition.api.Partition.append`.
 
         `verification`: the coordinator's answer about the producer's transaction. `prepared`: the records have passed the Preparer.
-        `waited_ms`: the time that both have taken.
+        `is_resend`: the producer owes no earlier batches.
         """
         result = self._refusal(len(records), acks)
         if result is None:
@@ -187,16 +183,13 @@ class Appender:
                 needs_preparing = not prepared and (config.compacted or bool(self._preparer.waiting))
                 if config.schemas is not None and not prepared and not needs_preparing:
                     needs_preparing = not self._preparer.has_known_schemas(records, config.schemas)
-                result = _UNPREPARED if needs_preparing else self._accept(records, acks, done, verified, prepared, waited_ms)
-            except SequenceGapError as gap:
-                result = _EARLIER_MISSING if self._batches_may_be_missing(waited_ms) else self._definite_error(gap)
+                result = _UNPREPARED if needs_preparing else self._accept(records, acks, done, verified, prepared, is_resend)
+            except SequenceGapError:
+                result = _EARLIER_MISSING
             except KafkaError as error:
                 result = self._definite_error(error)
-        else:
-            self.remember_refusal()
         if result is _UNPREPARED:
-            arrived_ms = self._context.clock.now_ms() - waited_ms
-            self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification, arrived_ms))
+            self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification, is_resend))
         elif result is not None:
             done(result)
 
@@ -205,28 +198,18 @@ class Appender:
         acks: int,
         done: Callable[[AppendResult], None],
         verification: Verification | None,
-        arrived_ms: int,
+        is_resend: bool,
         records: memoryview,
         refusal: AppendResult | None,
     ) -> None:
         if refusal is None:
-            self.append(records, acks, done, verification, prepared=True, waited_ms=self._context.clock.now_ms() - arrived_ms)
-            return
-        if refusal.error in (ErrorCode.REQUEST_TIMED_OUT, ErrorCode.NOT_ENOUGH_REPLICAS):
-            self.remember_refusal()
-        done(refusal)
+            self.append(records, acks, done, verification, prepared=True, is_resend=is_resend)
+        else:
+            done(refusal)
 
     def _definite_error(self, error: KafkaError) -> AppendResult:
         # Without a valid lease the producers' state may be old and the error wrong, but producers would treat it as final.
         return AppendResult(error.code, message=error.message) if self.group.lease_valid() else NOT_LEADER
-
-    def remember_refusal(self) -> None:
-        """See `Partition.remember_refusal`."""
-        self._refused_ms = self._context.clock.now_ms()
-
-    def _batches_may_be_missing(self, waited_ms: int) -> bool:
-        """Whether earlier batches may just have been refused. The time that the request has waited here does not count."""
-        return self._context.clock.now_ms() - waited_ms - self._refused_ms < GAP_GRACE_MS
 
     def append_prepared(self, batches: Sequence[bytearray], done: Callable[[AppendResult], None]) -> None:
         """See `Partition.append_prepared`. The callers limit their pending bytes themselves; the limit for clients does not apply. Their records are
@@ -329,7 +312,7 @@ class Appender:
         return None
 
     def _accept(
-        self, records: memoryview, acks: int, done: Callable[[AppendResult], None], verified: int, prepared: bool, waited_ms: int
+        self, records: memoryview, acks: int, done: Callable[[AppendResult], None], verified: int, prepared: bool, is_resend: bool
     ) -> AppendResult | None:
         """A header is believed unless it contradicts itself (Sarama up to 1.45.0 sends -1 as the largest timestamp), or would get the records
         refused or deleted."""
@@ -369,7 +352,7 @@ class Appender:
         base_offset = self.end_offset
         changes: dict[int, ProducerEntry] = {}
         if idempotent:
-            verdict = self._producers.check(batches, base_offset, verified, self._batches_may_be_missing(waited_ms))
+            verdict = self._producers.check(batches, base_offset, verified, is_resend)
             if verdict.duplicate is not None:
                 return self._answer_retry(verdict.duplicate, acks, done)
             changes = verdict.changes
@@ -396,7 +379,6 @@ class Appender:
             raise KafkaError(ErrorCode.RECORD_LIST_TOO_LARGE, f"{size_bytes} bytes for one partition; the limit is {limit}, send smaller requests")
         error = self._context.large_batch_error(size_bytes)
         if error is not None:
-            self.remember_refusal()
             raise error
 
     def _push(self, pending: _Pending) -> None:
@@ -466,7 +448,6 @@ class Appender:
         while self._flush_bounds and self._flush_bounds[-1] > end_offset:
             self._flush_bounds.pop()
         self._producers.rebuild_overlay(self._unapplied())
-        self.remember_refusal()
         for waiting in dropped:
             waiting.done(NOT_LEADER)
 
@@ -610,9 +591,6 @@ class Appender:
         self._producers.forget_appended()
         self._expiry.clear()
         self._isr.invalidate()
-        log = self.group.log
-        if log.first_index > 1 or len(log.term_runs()) > 1:
-            self.remember_refusal()  # the previous leader may have refused batches at the end of its term
         self.appended_ms = self._context.wall_time_ms()  # the previous leader may have appended until now
         self.leading = True
 

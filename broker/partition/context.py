@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 from broker.partition.observer import Observe
 from broker.partition.read_cache import ReadCache
+from broker.partition.resends import Resends
 from broker.partition.schemas import SchemaChecks
 from broker.partition.tier_state import NOT_TIERED, RemoteReads, TierState
 from broker.partition.verification import Verify
@@ -71,6 +72,7 @@ class PartitionContext(NamedTuple):
     large_batch_error: Callable[[int], KafkaError | None] = _no_error  # why a size above 16 MiB cannot be one entry now
     schemas: SchemaChecks | None = None
     remote: RemoteReads | None = None
+    resends: Resends | None = None  # shared by all partitions; None = each has its own
 
 
 class Watermarks:

@@ -25,6 +25,7 @@ from broker.partition.observer import APPLY_BYTES, Observer, join_state, split_s
 from broker.partition.preparing import Preparer
 from broker.partition.producers import PRODUCERS_MAX, ProducerDescription, ProducerTable
 from broker.partition.reading import Reader
+from broker.partition.resends import Resends
 from broker.partition.rolling import ENTRY_OVERHEAD_BYTES, Rolling
 from broker.partition.shares import ShareCommand, ShareLog
 from broker.partition.state import Command, LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state
@@ -35,12 +36,12 @@ from broker.partition.verification import Then, TransactionGate, Verification, p
 from broker.partition.waiters import FetchWaiters
 from chronik._base.errors import check
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.records.batch import ATTRIBUTES_POSITION, CONTROL_BIT, HEADER_BYTES, TRANSACTIONAL_BIT, producer_of, stored_batches
+from chronik._kafka.records.batch import ATTRIBUTES_POSITION, CONTROL_BIT, HEADER_BYTES, TRANSACTIONAL_BIT, producer_of, sequence_of, stored_batches
 from chronik._kafka.records.contents import has_unset_timestamp
 from chronik._kafka.records.control import Marker, MarkerEnd, markers_of
 from raft.api import Group, Proposal
 from wal.api import AppliedState, SegmentSummary
-from wal.entry import Entry, EntryKind, GroupId, group_id
+from wal.entry import Buffer, Entry, EntryKind, GroupId, group_id
 
 __all__ = ["Partition", "PartitionContext", "TopicConfig"]
 
@@ -80,6 +81,7 @@ class Partition:
         "_preparer",
         "_producers",
         "_reader",
+        "_resends",
         "_rolling",
         "_waiters",
         "compactions",
@@ -103,6 +105,7 @@ class Partition:
         self._context = context
         self._marks = Watermarks()
         self._producers = ProducerTable()
+        self._resends = context.resends if context.resends is not None else Resends()
         self._gate = TransactionGate(self._producers, context.verify, topic, index)
         self._commands = CommandQueue()
         self._command_went_last = False
@@ -532,36 +535,52 @@ class Partition:
 
     # broker.partition.api.Partition
 
-    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None]) -> None:
+    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "") -> None:
         if self._observer is not None:
             done(_INTERNAL)
             return
-        self._appender.append(records, acks, done)
+        self._appender.append(records, acks, done, None, False, self._note_arrival(records, acks, connection))
 
-    def remember_refusal(self) -> None:
-        self._appender.remember_refusal()
+    def _note_arrival(self, records: memoryview, acks: int, connection: str) -> bool:
+        """Tell `Resends` of a request, before anything can refuse or delay it. Returns whether it is a resend out of sequence."""
+        if len(records) < HEADER_BYTES:
+            return False
+        producer_id, epoch, sequence = sequence_of(records)
+        if producer_id < 0:
+            return False
+        if acks == 0:
+            return True  # such a producer never retries
+        sender = (self.group_id, self._group.term, connection, producer_id, epoch)
+        if sequence == self._producers.next_sequence(producer_id, epoch):
+            self._resends.forget(sender)
+            return False
+        return self._resends.note_out_of_sequence(sender, sequence)
 
-    def append_transactional(self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None]) -> None:
+    def note_intercepted(self, records: Buffer, connection: str) -> None:
+        if len(records) >= HEADER_BYTES:
+            producer_id, epoch, sequence = sequence_of(records)
+            self._resends.forget_later((self.group_id, self._group.term, connection, producer_id, epoch), sequence)
+
+    def append_transactional(
+        self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None], connection: str = ""
+    ) -> None:
         """Like `append`, for a request with a transactional id. The coordinator is asked first if the transaction is not open on this partition yet
         (KIP-890).
 
         `add`: add the partition to the transaction if necessary (Produce v12 and later).
         """
         size = len(records)
+        is_resend = self._note_arrival(records, acks, connection)
         if size < HEADER_BYTES or not records[ATTRIBUTES_POSITION + 1] & TRANSACTIONAL_BIT or not (self._appender.leading and self._group.serving):
-            self._appender.append(records, acks, done)
+            self._appender.append(records, acks, done, is_resend=is_resend)
             return
-        arrived_ms = self._context.clock.now_ms()
 
         def then(error: ErrorCode, message: str, verification: Verification | None) -> None:
             self._context.pending_bytes_changed(-size)
-            if not error:
-                self._appender.append(records, acks, done, verification, waited_ms=self._context.clock.now_ms() - arrived_ms)
-                return
-            refusal = AppendResult(produce_error(error, add), message=message)
-            if refusal.error in (ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.CONCURRENT_TRANSACTIONS):  # the producer retries
-                self.remember_refusal()
-            done(refusal)
+            if error:
+                done(AppendResult(produce_error(error, add), message=message))
+            else:
+                self._appender.append(records, acks, done, verification, is_resend=is_resend)
 
         self._context.pending_bytes_changed(size)  # records that wait for the coordinator count as pending
         self._gate.enter(transactional_id, producer_of(records), add, then)

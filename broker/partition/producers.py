@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from broker.partition.producer_entry import AppendedBatch, ProducerEntry
 from broker.partition.transactions import TransactionIndex
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.records.batch import CONTROL_BIT, MAX_SEQUENCE, TRANSACTIONAL_BIT, BatchInfo, last_sequence, stored_batches
+from chronik._kafka.records.batch import CONTROL_BIT, MAX_SEQUENCE, TRANSACTIONAL_BIT, BatchInfo, is_ahead, last_sequence, stored_batches
 from chronik._kafka.records.control import Marker, MarkerEnd, markers_of
 from wal.entry import Buffer
 
@@ -26,7 +26,7 @@ CONDITIONAL_IDS: Final = 1 << 62
 
 
 class SequenceGapError(KafkaError):
-    """Earlier batches of the producer are missing."""
+    """Earlier batches of the producer are missing, and it may still send them."""
 
 
 def advance(entry: ProducerEntry | None, epoch: int, batch: AppendedBatch, transactional: int = 0) -> ProducerEntry:
@@ -100,13 +100,20 @@ class ProducerTable:
         known = self.find(producer_id)
         return known is not None and known.first_offset >= 0 and known.epoch == epoch
 
-    def check(self, batches: Sequence[BatchInfo], base_offset: int, verified: int = -1, missing: bool = False) -> Verdict:
-        """Check the batches of one request as if they were appended at `base_offset`. Changes nothing. `verified`: the producer whose coordinator has
-        confirmed that this partition belongs to its transaction (KIP-890). `missing`: earlier batches of the producer may just have been refused.
+    def next_sequence(self, producer_id: int, epoch: int) -> int:
+        """Return the sequence that continues the producer's batches in this epoch."""
+        known = self.find(producer_id)
+        return 0 if known is None else _next_sequence(known, epoch)
 
-        Raises KafkaError: INVALID_PRODUCER_EPOCH for a fenced producer; OUT_OF_ORDER_SEQUENCE_NUMBER for a gap (SequenceGapError) or a mix of retried
-        and new batches; INVALID_TXN_STATE for a transactional batch without an open transaction, or a plain one inside. The first batch of an unknown
-        producer may have any sequence, as in Kafka since 2.5, unless earlier ones may be missing.
+    def check(self, batches: Sequence[BatchInfo], base_offset: int, verified: int = -1, is_resend: bool = False) -> Verdict:
+        """Check the batches of one request as if they were appended at `base_offset`. Changes nothing. `verified`: the producer whose coordinator has
+        confirmed that this partition belongs to its transaction (KIP-890). `is_resend`: the producer owes no earlier batches (`resends.py`).
+
+        Raises SequenceGapError if the first batch is ahead of its producer's state, unless it is a resend. The resend of an unknown producer may
+        have any sequence, as in Kafka since 2.5.
+
+        Raises KafkaError: INVALID_PRODUCER_EPOCH for a fenced producer; OUT_OF_ORDER_SEQUENCE_NUMBER for another gap or a mix of retried and new
+        batches; INVALID_TXN_STATE for a transactional batch without an open transaction, or a plain one inside.
         """
         changes: dict[int, ProducerEntry] = {}
         first: AppendedBatch | None = None
@@ -127,10 +134,11 @@ class ProducerTable:
                     continue
                 if original is not None or repeated is not None:
                     raise _mixed(batch)
+                may_owe_earlier = number == 0 and not is_resend
                 if known is not None:
-                    _check_sequence(known, batch)
-                elif missing and batch.base_sequence > 0:
-                    raise _gap(batch, 0)
+                    _check_sequence(known, batch, may_owe_earlier)
+                elif may_owe_earlier and batch.base_sequence > 0:
+                    raise SequenceGapError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, _gap_text(batch, 0))
                 elif CONDITIONAL_IDS <= producer_id < CONDITIONAL_IDS + offset:
                     raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, f"offset {producer_id - CONDITIONAL_IDS} is taken")
                 transactional = batch.attributes & TRANSACTIONAL_BIT
@@ -254,13 +262,20 @@ def _original(known: ProducerEntry, base_sequence: int, last: int) -> AppendedBa
     return None
 
 
-def _check_sequence(known: ProducerEntry, batch: BatchInfo) -> None:
+def _next_sequence(known: ProducerEntry, epoch: int) -> int:
+    is_fresh = epoch > known.epoch or not known.batches
+    return 0 if is_fresh else (known.batches[-1].last_sequence + 1) & MAX_SEQUENCE
+
+
+def _check_sequence(known: ProducerEntry, batch: BatchInfo, may_owe_earlier: bool) -> None:
     if batch.producer_epoch < known.epoch:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH, f"producer {batch.producer_id} has epoch {known.epoch}; {batch.producer_epoch} is fenced")
-    fresh = batch.producer_epoch > known.epoch or not known.batches
-    expected = 0 if fresh else (known.batches[-1].last_sequence + 1) & MAX_SEQUENCE
-    if batch.base_sequence != expected:
-        raise _gap(batch, expected)
+    expected = _next_sequence(known, batch.producer_epoch)
+    if batch.base_sequence == expected:
+        return
+    if may_owe_earlier and is_ahead(batch.base_sequence, expected):
+        raise SequenceGapError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, _gap_text(batch, expected))
+    raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, _gap_text(batch, expected))
 
 
 def _check_transaction(known: ProducerEntry | None, batch: BatchInfo, verified: bool) -> None:
@@ -276,10 +291,8 @@ def _check_open(known: ProducerEntry | None, producer_id: int, epoch: int, verif
         raise KafkaError(ErrorCode.INVALID_TXN_STATE, text)
 
 
-def _gap(batch: BatchInfo, expected: int) -> KafkaError:
-    text = f"producer {batch.producer_id} epoch {batch.producer_epoch} sent sequence {batch.base_sequence}, expected {expected}"
-    ahead = (batch.base_sequence - expected) & MAX_SEQUENCE < MAX_SEQUENCE // 2
-    return (SequenceGapError if ahead else KafkaError)(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, text)
+def _gap_text(batch: BatchInfo, expected: int) -> str:
+    return f"producer {batch.producer_id} epoch {batch.producer_epoch} sent sequence {batch.base_sequence}, expected {expected}"
 
 
 def _mixed(batch: BatchInfo) -> KafkaError:

@@ -104,8 +104,8 @@ class RequestFaults:
         for topic in ProduceRequest.decode(request.buffer, request.position, request.api_version)[0].topic_data:
             for data in topic.partition_data:
                 found = self._partitions.get(topic.name, data.index) or self._partitions.get_by_id(topic.topic_id, data.index)
-                if found is not None:
-                    found.remember_refusal()
+                if found is not None and data.records is not None:
+                    found.note_intercepted(data.records, request.connection.peer)
 
     async def _lose_answer(self, ordinary: Handler, request: Request) -> None:
         await self._handle_copy(ordinary, request)

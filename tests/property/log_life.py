@@ -35,7 +35,7 @@ class Replica(Node):
     def __init__(self, fs: MemoryFileSystem) -> None:
         super().__init__(fs, voters=(1, 2))
 
-    def lead(self, term: int = 1, settled: bool = True) -> None:
+    def lead(self, term: int = 1) -> None:
         self.group.term, self.group.leader, self.group.serving = 1, 1, True
 
     def take(self, entries: Sequence[Entry]) -> None:

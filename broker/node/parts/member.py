@@ -36,6 +36,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
 from broker.partition.read_cache import READ_CACHE_BYTES, ReadCache
+from broker.partition.resends import Resends
 from broker.remote.requests import TRANSFERS
 from broker.replicas.agreement import METHOD_COMPACTED, METHOD_MARKERS, Agreement
 from broker.replicas.attention import Attention
@@ -205,6 +206,7 @@ class Member:
             check_retention=self.retention.check_soon,
             journal_full=store.is_journal_full,
             remote=Reads(self.remote.cache, base.clock, base.tasks, base.troubles),
+            resends=Resends(),
         )
 
     def _topic_config(self, configs: Mapping[str, str]) -> TopicConfig:

@@ -50,6 +50,7 @@ _OFFSET: Final = Struct(">q")
 _EPOCH: Final = Struct(">i")
 _ATTRIBUTES: Final = Struct(">h")
 _PRODUCER: Final = Struct(">qh")
+_SEQUENCE: Final = Struct(">qhi")
 
 Stored = tuple[int, int, int, int, int, int, int, int]
 """See `stored_batches`."""
@@ -247,6 +248,16 @@ def stamp_log_append_time(records: memoryview, batches: Sequence[BatchInfo], now
 def producer_of(records: Buffer) -> tuple[int, int]:
     """Return (producer id, epoch) of the first batch, whose header must be complete."""
     return _PRODUCER.unpack_from(records, 43)
+
+
+def sequence_of(records: Buffer) -> tuple[int, int, int]:
+    """Return (producer id, epoch, base sequence) of the first batch, whose header must be complete."""
+    return _SEQUENCE.unpack_from(records, 43)
+
+
+def is_ahead(sequence: int, other: int) -> bool:
+    """Whether `sequence` follows `other`, also across the wrap to 0."""
+    return 0 < (sequence - other) & MAX_SEQUENCE < MAX_SEQUENCE // 2
 
 
 def last_sequence(base_sequence: int, record_count: int) -> int:

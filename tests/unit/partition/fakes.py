@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 import crc32c
 
 from broker.partition.api import AppendResult, ReadResult
-from broker.partition.appending import GAP_GRACE_MS
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition, PartitionContext
 from broker.partition.read_cache import ReadCache
@@ -239,8 +238,7 @@ class Replica:
     def _pending(self, delta: int) -> None:
         self.pending_reported += delta
 
-    def lead(self, term: int = 1, settled: bool = True) -> None:
-        """`settled`: the replica has already led for a while."""
+    def lead(self, term: int = 1) -> None:
         group = self.group
         group.term, group.leader = term, 1
         group.log.add(term, Proposal(EntryKind.NOOP, (), 0, 0, 0))
@@ -248,8 +246,6 @@ class Replica:
         self.commit()
         group.serving = True
         self.partition.on_leadership(True)
-        if settled:
-            self.clock.now += GAP_GRACE_MS
 
     def depose(self, term: int, leader: int = 2) -> None:
         self.group.term, self.group.leader = term, leader
@@ -287,9 +283,9 @@ class Replica:
         for e in entries:
             self.group.log.all.append(Entry(e.term, e.index, e.kind, (e.payload(),), e.size, e.payload_crc, e.base_offset, e.record_count))
 
-    def append(self, records: bytes | bytearray, acks: int = -1) -> list[AppendResult]:
+    def append(self, records: bytes | bytearray, acks: int = -1, connection: str = "") -> list[AppendResult]:
         answers: list[AppendResult] = []
-        self.partition.append(memoryview(bytearray(records)), acks, answers.append)
+        self.partition.append(memoryview(bytearray(records)), acks, answers.append, connection)
         return answers
 
     def produce(self, records: bytes | bytearray) -> AppendResult:

@@ -183,6 +183,7 @@ def test_lost_leadership_is_a_definite_error_only_before_the_proposal(leader: Re
 def test_no_definite_producer_errors_without_a_lease(leader: Replica) -> None:
     """The producer state may be old, and producers stop after OUT_OF_ORDER_SEQUENCE_NUMBER."""
     assert leader.produce(idempotent(0)).error is ErrorCode.NONE
+    leader.append(idempotent(5))
     assert leader.produce(idempotent(5)).error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     leader.group.lease = False
     assert leader.produce(idempotent(5)).error is ErrorCode.NOT_LEADER_OR_FOLLOWER

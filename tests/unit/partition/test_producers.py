@@ -5,10 +5,8 @@ from __future__ import annotations
 import pytest
 
 from broker.partition import producers
-from broker.partition.appending import GAP_GRACE_MS
-from broker.partition.config import TopicConfig
+from broker.partition.api import AppendResult
 from broker.partition.expiry import CHECK_INTERVAL_MS, ProducerExpiry, fair_share
-from broker.settings.schemas import BY_TOPIC, SchemaRules
 from chronik._kafka.errors import ErrorCode
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind
@@ -26,6 +24,12 @@ def leader() -> Replica:
 def error_of(replica: Replica, records: bytearray) -> ErrorCode:
     (answer,) = replica.append(records)
     return answer.error
+
+
+def resent(replica: Replica, records: bytearray) -> AppendResult:
+    """The result of a batch out of sequence, which is refused once."""
+    assert error_of(replica, records) is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    return replica.produce(records)
 
 
 def test_retries_of_the_last_five_batches_get_their_original_offsets(leader: Replica) -> None:
@@ -59,75 +63,31 @@ def test_retry_fails_with_its_unproposed_original(leader: Replica) -> None:
 
 def test_sequence_gap_and_old_epoch_are_refused(leader: Replica) -> None:
     leader.produce(idempotent(0, 2, epoch=3))
-    assert error_of(leader, idempotent(3, epoch=3)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert resent(leader, idempotent(3, epoch=3)).error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert error_of(leader, idempotent(2, epoch=2)) is ErrorCode.INVALID_PRODUCER_EPOCH
-    assert error_of(leader, idempotent(2, epoch=4)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert resent(leader, idempotent(2, epoch=4)).error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     assert leader.produce(idempotent(0, epoch=4)).base_offset == 2
     assert error_of(leader, idempotent(2, epoch=3)) is ErrorCode.INVALID_PRODUCER_EPOCH
 
 
-def test_gap_on_a_new_partition_is_a_definite_error() -> None:
-    """There was no earlier leader that could have refused a batch."""
-    leader = Replica()
-    leader.lead(settled=False)
-    assert leader.produce(idempotent(0)).error is ErrorCode.NONE
-    assert error_of(leader, idempotent(5)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-    assert leader.produce(idempotent(7, producer_id=9)).error is ErrorCode.NONE, "an unknown producer may start at any sequence"
-
-
-def test_gap_after_a_refusal_by_a_starting_leader_is_retriable() -> None:
-    leader = Replica()
-    assert error_of(leader, idempotent(0)) is ErrorCode.NOT_LEADER_OR_FOLLOWER
-    leader.lead(settled=False)
-    assert error_of(leader, idempotent(1)) is ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert leader.produce(idempotent(0)).error is ErrorCode.NONE
-
-
-def test_gap_shortly_after_a_leader_change_is_retriable(leader: Replica) -> None:
-    """The new leader starts to serve between two requests of a producer: the first is refused, and the second must not fail with
-    OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka would start a new epoch and send batches again that are in the log."""
-    leader.produce(idempotent(0, epoch=3))
-    leader.depose(2)
-    leader.lead(3, settled=False)
-    assert error_of(leader, idempotent(2, epoch=3)) is ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert error_of(leader, idempotent(1, epoch=4)) is ErrorCode.NOT_LEADER_OR_FOLLOWER, "the second batch of a new epoch"
-    assert error_of(leader, idempotent(4, producer_id=9)) is ErrorCode.NOT_LEADER_OR_FOLLOWER, "a later batch of an unknown producer"
-    assert error_of(leader, idempotent(0, epoch=2)) is ErrorCode.INVALID_PRODUCER_EPOCH, "fencing is always definite"
-    assert leader.produce(idempotent(0, epoch=3)).base_offset == 0
-    assert leader.produce(idempotent(1, epoch=3)).base_offset == 1
-    assert leader.produce(idempotent(2, epoch=3)).base_offset == 2
-    leader.clock.now += GAP_GRACE_MS
-    assert error_of(leader, idempotent(4, epoch=3)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "the grace period is over"
-
-
-def test_gap_shortly_after_a_refused_batch_is_retriable(leader: Replica) -> None:
-    leader.produce(idempotent(0))
-    leader.full = True
-    assert error_of(leader, idempotent(1)) is ErrorCode.KAFKA_STORAGE_ERROR
-    leader.full = False
-    assert error_of(leader, idempotent(2)) is ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert leader.produce(idempotent(1)).base_offset == 1
-    assert leader.produce(idempotent(2)).base_offset == 2
-
-
 def test_sequences_are_checked_against_uncommitted_batches(leader: Replica) -> None:
     assert leader.append(idempotent(0)) == [] and leader.append(idempotent(1)) == []
-    assert error_of(leader, idempotent(3)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert resent(leader, idempotent(3)).error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
     leader.collect()
     leader.commit()
     assert not leader.partition.producers.overlay
 
 
 def test_unknown_producer_may_start_at_any_sequence(leader: Replica) -> None:
-    assert leader.produce(idempotent(1000)).error is ErrorCode.NONE
+    assert resent(leader, idempotent(1000)).error is ErrorCode.NONE
     assert leader.produce(idempotent(1001)).error is ErrorCode.NONE
 
 
 def test_sequences_wrap_to_0(leader: Replica) -> None:
-    assert leader.produce(idempotent(MAX - 1, 3)).error is ErrorCode.NONE  # MAX-1, MAX, 0
+    assert resent(leader, idempotent(MAX - 1, 3)).error is ErrorCode.NONE  # MAX-1, MAX, 0
     assert leader.produce(idempotent(1)).error is ErrorCode.NONE
     assert leader.produce(idempotent(MAX - 1, 3)).base_offset == 0
-    assert leader.produce(idempotent(MAX, producer_id=8)).error is ErrorCode.NONE
+    assert resent(leader, idempotent(MAX, producer_id=8)).error is ErrorCode.NONE
     assert leader.produce(idempotent(0, producer_id=8)).error is ErrorCode.NONE
 
 
@@ -254,15 +214,3 @@ def test_ids_that_were_used_once_are_not_kept_until_the_next_check() -> None:
     assert expiry.due(1, [1, 2, 3], CHECK_INTERVAL_MS, 10) == []
     assert len(expiry._used) == 1
     assert expiry.due(CHECK_INTERVAL_MS, [1, 2, 3], CHECK_INTERVAL_MS, 10) == [1]
-
-
-def test_a_slow_check_lets_no_batch_overtake_a_refused_one(leader: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A verdict on schemas can take longer than the grace period."""
-    leader.partition.configure(TopicConfig(schemas=SchemaRules(("", BY_TOPIC))))
-    monkeypatch.setattr("broker.partition.preparing.Preparation.run", lambda _: setattr(leader.clock, "now", leader.clock.now + 2 * GAP_GRACE_MS))
-    leader.full = True
-    assert error_of(leader, idempotent(0)) is ErrorCode.KAFKA_STORAGE_ERROR
-    leader.full = False
-    assert leader.produce(idempotent(1)).error is ErrorCode.NOT_LEADER_OR_FOLLOWER
-    assert [leader.produce(idempotent(sequence)).base_offset for sequence in (0, 1)] == [0, 1]
-    assert error_of(leader, idempotent(5)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER

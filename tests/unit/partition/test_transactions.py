@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from broker.partition.api import AppendResult, ReadResult
-from broker.partition.appending import GAP_GRACE_MS
 from broker.partition.state import decode_state
 from broker.partition.transactions import AbortedIndex
 from broker.partition.verification import TransactionQuestion
@@ -157,6 +156,7 @@ def test_markers_fence_old_epochs_and_old_coordinators(leader: Verified) -> None
     assert leader.mark(False, epoch=4, coordinator_epoch=5)[0].error is ErrorCode.NONE
     assert leader.send(transactional(1, epoch=3))[0].error is ErrorCode.INVALID_PRODUCER_EPOCH, "a late write of a fenced producer"
     assert leader.mark(True, epoch=4, coordinator_epoch=4)[0].error is ErrorCode.TRANSACTION_COORDINATOR_FENCED
+    leader.send(transactional(5, epoch=4))
     assert leader.send(transactional(5, epoch=4))[0].error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, "a new epoch starts at sequence 0"
     assert leader.write(transactional(0, epoch=4)).error is ErrorCode.NONE
 
@@ -220,7 +220,7 @@ def test_producer_errors_after_a_refused_verification(leader: Verified, said: Er
     assert leader.partition.log_end_offset == 0
 
 
-@pytest.mark.parametrize("waited_ms", [0, 2 * GAP_GRACE_MS])
+@pytest.mark.parametrize("waited_ms", [0, 3_600_000])
 @pytest.mark.parametrize("first", [0, 1], ids=["new producer", "known producer"])
 @pytest.mark.parametrize("said", [ErrorCode.NOT_COORDINATOR, ErrorCode.CONCURRENT_TRANSACTIONS])
 @pytest.mark.parametrize("add", [False, True])

@@ -100,7 +100,7 @@ class Node(Replica):
         self.commit()
         self.lead(term=log.last_term + 1)
 
-    def lead(self, term: int = 1, settled: bool = True) -> None:
+    def lead(self, term: int = 1) -> None:
         self.group.term, self.group.leader = term, 1
         self.add(Proposal(0, (), 0, 0, 0))
         self.group.serving = True
