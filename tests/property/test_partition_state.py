@@ -149,6 +149,9 @@ def run(steps: list[tuple[str, int, int]], first_sequence: int, data: st.DataObj
     for kind, first, second in steps:
         if kind in ("produce", "plain", "transaction") and replica.partition.copy_state.closed:
             continue
+        is_out_of_sequence = first in sequences and sequences[first] != replica.partition.producers.next_sequence(first, epochs[first])
+        if kind in ("produce", "transaction") and is_out_of_sequence:
+            assert replica.produce(idempotent(sequences[first], second, first, epochs[first])).error is ErrorCode.NOT_LEADER_OR_FOLLOWER
         if kind == "produce":
             assert replica.produce(idempotent(sequences[first], second, first, epochs[first])).error is ErrorCode.NONE
             sequences[first] = (sequences[first] + second) & MAX_SEQUENCE
