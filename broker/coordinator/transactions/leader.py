@@ -1,7 +1,9 @@
 """Background work of a leading transaction coordinator: send markers, abort transactions that time out, remove unused transactional ids.
 
-Nothing here is replicated: a new leader restarts the work of every transaction that is not complete. Timeouts use the driver's clock and start when
-this leader first sees the transaction, so a wrong wall clock never aborts one early. Loop thread only; no asyncio.
+Nothing here is replicated: a new leader restarts the work of every transaction that is not complete. Loop thread only; no asyncio.
+
+A transaction times out on the driver's clock, counted from when this leader first saw it. One that an earlier leader began also times out by its
+stored start, once the clocks of a majority have passed its end. So no change of leader extends a timeout, and no single wrong clock shortens one.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from broker.coordinator.transactions.crowding import CROWDED_SHARE, IDLE_MS_MIN,
 from broker.coordinator.transactions.machine import Producer, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerJob, MarkerSender
 from broker.coordinator.transactions.state import DECIDED, IDLE, Transaction, TransactionState
+from broker.io.cluster_time import TOLERANCE_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
@@ -22,11 +25,18 @@ log = logging.getLogger("chronik_cluster")
 
 RETRY_MS = 100
 EXPIRED_AT_ONCE = 1_000
+NEVER = 1 << 62
 
 
 class _Open(NamedTuple):
+    """An open transaction. `deadline_ms`: its timeout on the driver's clock. `wall_deadline_ms`: the same in the cluster's time, or NEVER."""
+
     producer: Producer
     deadline_ms: int
+    wall_deadline_ms: int = NEVER
+
+    def is_due(self, now_ms: int, passed_ms: int) -> bool:
+        return self.deadline_ms <= now_ms or self.wall_deadline_ms <= passed_ms
 
 
 class Leader:
@@ -42,7 +52,17 @@ class Leader:
         self._open: dict[str, _Open] = {}
         self._jobs: dict[str, MarkerJob] = {}
         self._idle_waiters: dict[str, list[Callable[[], None]]] = {}
-        self.machine = TransactionMachine(self._changed, self._clear, self._clear)
+        self.machine = TransactionMachine(self._changed, self._lead, self._clear)
+
+    def _lead(self) -> None:
+        """Take over the open transactions of earlier leaders."""
+        self._clear()
+        for transaction in self.machine.transactions.values():
+            if transaction.state is TransactionState.ONGOING and transaction.started_ms >= 0:
+                producer = (transaction.producer_id, transaction.epoch)
+                deadline_ms = self._clock.now_ms() + transaction.timeout_ms
+                wall_deadline_ms = transaction.started_ms + transaction.timeout_ms + TOLERANCE_MS
+                self._open[transaction.transactional_id] = _Open(producer, deadline_ms, wall_deadline_ms)
 
     def _clear(self) -> None:
         """Reset at the start and the end of leadership."""
@@ -92,6 +112,10 @@ class Leader:
         decided = (job.transaction for job in self._jobs.values())
         return tuple(sorted(one.producer_id for one in decided if one.state is TransactionState.PREPARE_COMMIT))
 
+    def unfinished(self) -> list[Transaction]:
+        """Return the transactions that are open, or lack markers."""
+        return [self.machine.transactions[name] for name in (*self._open, *self._jobs)]
+
     def when_idle(self, transactional_id: str, limit_ms: int, then: Callable[[], None]) -> None:
         """Call `then` once: when the transaction is complete, when leadership is lost, or after `limit_ms`."""
         waiting = self._idle_waiters.setdefault(transactional_id, [])
@@ -104,15 +128,15 @@ class Leader:
 
         self._clock.call_later(limit_ms, time_limit)
 
-    def take_timed_out(self) -> Iterator[Transaction]:
+    def take_timed_out(self, passed_ms: int) -> Iterator[Transaction]:
         """The transactions that exceed their producer's transaction.timeout.ms, to be aborted. One that stays open is returned again later.
 
-        The result may be read in several turns of the event loop.
+        `passed_ms`: see `ClusterTime.passed_ms`. The result may be read in several turns of the event loop.
         """
         now_ms = self._clock.now_ms()
-        for name, opened in [(name, opened) for name, opened in self._open.items() if opened.deadline_ms <= now_ms]:
+        for name, opened in [(name, opened) for name, opened in self._open.items() if opened.is_due(now_ms, passed_ms)]:
             if self._open.get(name) is opened:
-                self._open[name] = opened._replace(deadline_ms=self._clock.now_ms() + 10 * RETRY_MS)
+                self._open[name] = _Open(opened.producer, self._clock.now_ms() + 10 * RETRY_MS)
                 log.info("%.200s: aborting the transaction of producer %d epoch %d: it exceeded transaction.timeout.ms", name, *opened.producer)
                 yield self.machine.transactions[name]
 

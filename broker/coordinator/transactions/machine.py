@@ -279,6 +279,8 @@ class TransactionMachine:
             return _refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
         if state is TransactionState.ONGOING:
             return self._decide(known, commit, client_version, new_producer_id, now_ms)
+        if retried and commit and state is TransactionState.COMPLETE_ABORT:
+            return _refuse(ErrorCode.PRODUCER_FENCED)  # the coordinator has aborted it, for example after its timeout (KAFKA-20785)
         if state is not TransactionState.EMPTY and (retried or not bumps):
             if state is not (TransactionState.COMPLETE_COMMIT if commit else TransactionState.COMPLETE_ABORT):
                 return _refuse(ErrorCode.INVALID_TXN_STATE)

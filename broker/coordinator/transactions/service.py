@@ -46,7 +46,7 @@ class ServiceParts(NamedTuple):
     wall_time_ms: Callable[[], int]
     settings: Mapping[str, object]
     allocate: Callable[[Callable[[int | None], None]], None]
-    passed_ms: Callable[[], int] | None = None  # the time by which ids expire, if that is not `wall_time_ms`
+    passed_ms: Callable[[], int] | None = None  # the time by which ids and transactions expire, if that is not `wall_time_ms`
 
 
 class TransactionService:
@@ -107,11 +107,11 @@ class TransactionService:
         self._ticks += 1
         expiration_ms = int_setting(self._parts.settings, "transactional.id.expiration.ms")
         leaders = self._leading_here()
-        run_steps(self._abort_all(leaders), self._clock.call_soon)
+        passed_ms = (self._parts.passed_ms or self._parts.wall_time_ms)()
+        run_steps(self._abort_all(leaders, passed_ms), self._clock.call_soon)
         if self._ticks % EXPIRY_TICKS == 0:
-            passed_ms = self._parts.passed_ms or self._parts.wall_time_ms
             for leader in leaders:
-                leader.expire(passed_ms() - expiration_ms)
+                leader.expire(passed_ms - expiration_ms)
         if self._ticks % ROOM_TICKS == 0:
             run_steps(self._make_room(leaders), self._clock.call_soon)
 
@@ -121,8 +121,8 @@ class TransactionService:
             if leader.make_room(memory_bytes_max):
                 yield TURN
 
-    def _abort_all(self, leaders: list[Leader]) -> Steps[None]:
-        for transaction in (one for leader in leaders for one in leader.take_timed_out()):
+    def _abort_all(self, leaders: list[Leader], passed_ms: int) -> Steps[None]:
+        for transaction in (one for leader in leaders for one in leader.take_timed_out(passed_ms)):
             self._abort_timed_out(transaction.transactional_id, (transaction.producer_id, transaction.epoch))
             yield max(CHANGE, len(transaction.partitions) // 2)
 
@@ -247,6 +247,10 @@ class TransactionService:
     def commit_standings(self) -> dict[int, tuple[int, int, tuple[int, ...]]]:
         """For each partition that this node leads: its term, its count of commits, and the producers whose commits lack markers."""
         return {one.machine.shard.index: (one.machine.term, one.machine.commits, one.committing()) for one in self._leading_here()}
+
+    def unfinished(self) -> list[Transaction]:
+        """Return the transactions that this node coordinates, and that are open or lack markers."""
+        return [transaction for leader in self._leading_here() for transaction in leader.unfinished()]
 
     def serve(self, sender: int, method: str, payload: bytes, reply: Callable[[bytes], None]) -> None:
         """Serve a request of `broker.coordinator.transactions.wire` from another node or this one. Calls `reply` once."""

@@ -58,7 +58,7 @@ class Transaction(NamedTuple):
     """A transactional id and the current or last transaction of its producer.
 
     `last_epoch`: the previous epoch, if its producer was given the current one; a retry with it is recognised. `previous_producer_id` and
-    `next_producer_id` are set while an exhausted producer id is replaced. Times are wall clock, for display and expiry. Invariant: `partitions` is
+    `next_producer_id` are set while an exhausted producer id is replaced. Times are the cluster's wall clock. Invariant: `partitions` is
     empty unless the state is ONGOING or in DECIDED.
     """
 

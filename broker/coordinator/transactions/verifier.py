@@ -31,7 +31,7 @@ _REPEATED = frozenset(
 )
 _TEXTS = {
     ErrorCode.TRANSACTION_ABORTABLE: "the partition was not added to the transaction; abort it",
-    ErrorCode.PRODUCER_FENCED: "a newer producer has the same transactional id",
+    ErrorCode.PRODUCER_FENCED: "the transaction has exceeded transaction.timeout.ms, or a newer producer has the same transactional id",
     ErrorCode.INVALID_PRODUCER_ID_MAPPING: "the transactional id belongs to another producer id",
     ErrorCode.CONCURRENT_TRANSACTIONS: "the previous transaction is not complete yet",
 }

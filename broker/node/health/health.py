@@ -38,6 +38,7 @@ from broker.node.health.problems import (
 )
 from broker.node.health.replacement import Replacement
 from broker.node.health.restart_watch import RestartWatch
+from broker.node.health.transaction_watch import TransactionWatch
 from broker.node.health.voters import committed_voters, voters_problem
 from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import LocalTasks, TaskState
@@ -84,6 +85,7 @@ class Health:
         self._certificates = CertificateWatch(base.config, base.tasks.spawn)
         check = HealthCheckConfig() if base.config.worker else base.config.health_check  # worker 0 answers on the node's admin port
         self._own_check = OwnCheck(check, base.node_id, base.tasks.spawn)
+        self._transactions = TransactionWatch(base.node_id, base.wall_time_ms, base.settings)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
         self._limits: tuple[MetadataImage, list[Problem]] = (MetadataImage(), [])
@@ -100,6 +102,7 @@ class Health:
         self._own_check.run(now_ms)
         if self._progress.member is not None:
             self.neighbours.run(now_ms, self.leader_id())
+            self._transactions.run(now_ms, self._progress.member.transactions.service.unfinished, self._progress.member.replicas.by_id.values())
         if self._progress.stage == "ready":
             problems = self.problems()
             self._log.note(now_ms, problems)
@@ -169,6 +172,7 @@ class Health:
             bound_kafka_port=base.config.kafka_port,
             restores=self._own_restores(),
             held=self._own_held(),
+            notices=tuple(self._transactions.notices),
         )
 
     def task_notes(self) -> Mapping[int, str]:
@@ -217,7 +221,8 @@ class Health:
             text = "nothing is deleted by age, because the clocks of a majority of the machines cannot be read"
             action = "start the missing nodes, or remove those that stay away; retention.bytes still acts (docs/operations/differing-nodes.md)"
             found.append(Problem("age_unknown", NOTICE, text, action))
-        return [*found, *held_notices(self.held().values())]
+        reported = [notice for received in self.neighbours.reports().values() for notice in received.report.notices]
+        return [*found, *held_notices(self.held().values()), *self._transactions.notices, *reported]
 
     def short_of_disk(self) -> set[int]:
         """The brokers whose disks are full or nearly full."""
@@ -264,6 +269,7 @@ class Health:
             found += coordinator_problems(groups.leading(), transactions.leading(), node)
             found += near_limits(node_uses(progress.member.memory_parts(), groups.leading()), node)
             found += mirror_problems(progress.member.mirrors.running, node)
+            found += self._transactions.problems
         if self.replacement is not None:
             found += self.replacement.problems
         if self.restart_watch is not None:

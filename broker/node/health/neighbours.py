@@ -54,6 +54,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     bound_kafka_port: int = 0  # `__meta` has only the advertised one
     restores: dict[int, tuple[int, str]] = {}  # only from the leader of `__meta`: see `TopicRestores.standings`
     held: tuple[Held, ...] = ()
+    notices: tuple[Problem, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

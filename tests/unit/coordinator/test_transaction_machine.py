@@ -236,7 +236,7 @@ class TestEpochBump:
         t.time_out((100, 0))
         assert (t.state.state, t.state.epoch) == (S.PREPARE_ABORT, 1), "the second timeout has no effect"
         t.complete()
-        assert t.end((100, 0), version=2).error is ErrorCode.INVALID_TXN_STATE, "the client must not see a commit"
+        assert t.end((100, 0), version=2).error is ErrorCode.PRODUCER_FENCED, "the client must not see a commit"
 
 
 def test_verification(t: Steps) -> None:

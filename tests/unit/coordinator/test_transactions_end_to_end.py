@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -15,6 +16,7 @@ from broker.coordinator.transactions.machine import Answer, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerReceiver
 from broker.coordinator.transactions.records import encode_key, encode_value
 from broker.coordinator.transactions.state import EPOCH_MAX, Transaction, TransactionState
+from broker.io.cluster_time import UNKNOWN
 from broker.io.steps import CHANGE
 from broker.metadata.image import MetadataImage, TrashedTopic
 from broker.partition.verification import TransactionGate
@@ -23,7 +25,7 @@ from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from tests.examples import examples
-from tests.unit.coordinator.transaction_world import DATA, IDS, PLACES, Client, World
+from tests.unit.coordinator.transaction_world import DATA, IDS, PLACES, TX, Client, World
 
 SEEDS = 40
 
@@ -206,6 +208,52 @@ def test_transaction_of_a_silent_producer_times_out() -> None:
     world.check()
     assert world.visible(0) == []
     assert client.produce(0, "late/0") in (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.PRODUCER_FENCED)
+
+
+def open_transaction(world: World) -> tuple[Client, Callable[[], bool]]:
+    """A transaction with a timeout of 60 s, and a function that says whether it is still open."""
+    client = Client(world)
+    client.init()
+    client.add(0)
+    client.produce(0, "open/0")
+    one = world.replicated[DATA, 0]
+    return client, lambda: one.replicas[one.leader].last_stable_offset == 0
+
+
+def test_no_change_of_coordinator_extends_a_timeout() -> None:
+    world = World(3, bumps=True, loss=0)
+    _, is_open = open_transaction(world)
+    began_ms = world.clock.now_ms()
+    while is_open():
+        assert world.clock.now_ms() - began_ms < 70_000
+        world.fail_over((TRANSACTIONS_TOPIC, 0))
+        world.clock.advance(4_000)
+    assert world.clock.now_ms() - began_ms >= 60_000
+
+
+@pytest.mark.parametrize(("passed_ms", "moves"), [(UNKNOWN, True), (1 << 50, False)], ids=["no majority of clocks", "all clocks jump"])
+def test_the_own_clock_of_a_coordinator_counts_without_a_usable_wall_clock(passed_ms: int, moves: bool) -> None:
+    world = World(3, bumps=True, loss=0)
+    _, is_open = open_transaction(world)
+    for service in world.services.values():
+        service._parts = service._parts._replace(passed_ms=lambda: passed_ms)
+    if moves:
+        world.fail_over((TRANSACTIONS_TOPIC, 0))
+    world.clock.advance(55_000)
+    assert is_open()
+    world.clock.advance(10_000)
+    assert not is_open()
+
+
+@pytest.mark.parametrize("bumps", [False, True])
+def test_a_commit_after_the_timeout_is_fenced(bumps: bool) -> None:
+    world = World(3, bumps=bumps, loss=0)
+    client, _ = open_transaction(world)
+    world.clock.advance(65_000)
+    answers: list[Answer] = []
+    world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader].end(TX, client.producer, True, 2 * bumps, answers.append)
+    world.clock.advance(100)
+    assert answers == [Answer(ErrorCode.PRODUCER_FENCED)]
 
 
 def test_markers_are_skipped_only_if_the_controller_confirms_the_deletion() -> None:

@@ -157,7 +157,11 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     }
     parts["shares"].holds = SimpleNamespace(held={"jobs": Held("jobs", 700, 600, ["open letters"])})
     idle = SimpleNamespace(leading=list)
-    parts |= {"coordination": SimpleNamespace(groups=idle), "transactions": SimpleNamespace(service=SimpleNamespace(coordinators=idle))}
+    parts |= {
+        "coordination": SimpleNamespace(groups=idle),
+        "transactions": SimpleNamespace(service=SimpleNamespace(coordinators=idle, unfinished=list)),
+    }
+    parts |= {"replicas": SimpleNamespace(by_id={})}
     node.progress.member = SimpleNamespace(meta_group=group, meta=meta, driver=driver, memory_parts=lambda: {"log cache": (3, 8)}, **parts)
     view = view_of(node)
     node.health.neighbours.absent = {3: Absence(1_799_999_990_000, "port 9093 is closed (ConnectionRefused)")}
