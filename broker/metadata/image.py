@@ -60,6 +60,11 @@ class PartitionImage:
         return tuple(broker for broker in self.original if broker not in self.replicas) if self.original else ()
 
     @property
+    def replication_factor(self) -> int:
+        """The number of its replicas. During a reassignment that changes it, the lower one: the group's voters may have reached either."""
+        return min(len(self.replicas), len(self.original or self.replicas))
+
+    @property
     def shown_replicas(self) -> tuple[int, ...]:
         """The replicas that clients see. During a reassignment this includes the removed ones, in the last places (KIP-455)."""
         return self.replicas + self.removing

@@ -26,6 +26,7 @@ _WEEK_MS: Final = 604_800_000
 class TopicConfig:
     """Settings by Kafka's names, times in ms.
 
+    `min_insync_replicas`: each partition gets it capped at its replicas.
     `compression_codec` -1 = producer (stored as sent), otherwise every batch is stored with that codec. `compression_level`: for the broker's own
     compression, None if the codec has no levels. `compacted` and `deletes`: cleanup.policy contains "compact" or "delete". `retention_ms`,
     `retention_bytes`: -1 = unlimited. `throttled_*`: "partition:broker" or "*". `mirror`: name of the mirror that fills the topic, or "".

@@ -60,7 +60,15 @@ LEASE_CHECK_MS = 10
 
 def _configured_by(topic: TopicImage) -> tuple[object, ...]:
     """All that the `TopicConfig` of a topic's partitions depends on."""
-    return topic.configs, topic.origin, topic.restoring, topic.replaced, topic.being_copied
+    factors = [partition.replication_factor for partition in topic.partitions]
+    return topic.configs, topic.origin, topic.restoring, topic.replaced, topic.being_copied, factors
+
+
+def _config_for(image: PartitionImage, config: TopicConfig) -> TopicConfig:
+    """Cap min.insync.replicas at the partition's replicas, as Kafka does. The voters do not count: a forced recovery leaves only one."""
+    if config.min_insync_replicas <= image.replication_factor:
+        return config
+    return replace(config, min_insync_replicas=image.replication_factor)
 
 
 class Replicas:
@@ -269,7 +277,7 @@ class Replicas:
                 group_log.quarantine(f"its log may be lost: {lost}")
         else:  # closed before, and assigned again under a newer id
             group_log.install_snapshot(0, 0, 0, payload)
-        group = self._open(group_log, config, replica)
+        group = self._open(group_log, _config_for(image, config), replica)
         if image.first_voters[0] == replica:
             self.driver.elections.prefer(group)
         return True
@@ -292,7 +300,8 @@ class Replicas:
         else:  # recovery found only journal frames, without the topic's name
             self.store.delete_group(group_id)
             group_log = self.store.create_group(group_id, topic.name, payload)
-        self.driver.elections.require_term(self._open(group_log, self._config_of(topic), replica), topic.first_epoch)
+        config = _config_for(topic.partitions[partition.index], self._config_of(topic))
+        self.driver.elections.require_term(self._open(group_log, config, replica), topic.first_epoch)
         self.driver.schedule_turn()
 
     def configure_all(self, metadata: MetadataImage) -> None:
@@ -323,7 +332,7 @@ class Replicas:
         for image in topic.partitions:
             partition = self.by_id.get(image.group_id)
             if partition is not None:
-                partition.configure(config)
+                partition.configure(_config_for(image, config))
                 if partition.topic != topic.name and partition.topic in topic.former_names:
                     self._rename(partition, topic.name)
                 if partition.topic == topic.name:  # recovery may have opened a deleted topic of this name later

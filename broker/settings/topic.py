@@ -258,7 +258,8 @@ _DEFINITIONS = (
         "min.insync.replicas",
         _T.INT,
         "1",
-        "Minimum number of in-sync replicas for acks=all. A majority is always required, so only a higher value has an effect.",
+        "Minimum number of in-sync replicas for acks=all, at most all replicas of the partition. "
+        "A majority is always required, so only a higher value has an effect.",
         Range(1),
         ("min.insync.replicas",),
         acts=True,

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import chronik
@@ -28,6 +29,7 @@ def test_a_cluster_continues_with_one_of_three_nodes(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path) as cluster:
         survivor, second, third = cluster.nodes.values()
         make_topic(cluster, "kept")
+        make_topic(cluster, "strict", settings={"min.insync.replicas": "2"})
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         admin.create_topics([NewTopic("gone", 1, replica_assignment=[[2, 3]])])["gone"].result(WAIT_S)
         values = [b"%d" % number for number in range(200)]
@@ -53,6 +55,8 @@ def test_a_cluster_continues_with_one_of_three_nodes(tmp_path: Path) -> None:
         survivor.wait_ready()
         assert consume(cluster, "kept", 200) == values
         produce(producer_of(cluster), "kept", [b"later"])
+        with pytest.raises(AssertionError, match="NOT_ENOUGH_REPLICAS"):
+            produce(producer_of(cluster, **{"enable.idempotence": False, "retries": 0}), "strict", [b"on one disk"])
         assert "partitions are lost" in survivor.get("/health")[1]
 
         second.start()

@@ -18,7 +18,6 @@ from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.connection import SourceError
 from broker.mirror.source import Source
-from broker.node.health.problems import refusing_problems
 from broker.partition.config import TopicConfig
 from broker.partition.retention import expired
 from broker.serving.topic_settings import SettingsView
@@ -153,10 +152,8 @@ def test_fewer_nodes_lower_what_they_cannot_meet_and_say_so():
         "__transaction_state": {"min.insync.replicas": "2"},
     }
     saved = cluster(topics, 1)
-    assert [one.code for one in refusing_problems(saved, 1)] == ["too_few_replicas"]
     image, report = restore(node({"default.replication.factor": "3"}), node(), saved, nodes=1)
     assert image.topics["safe"].configs == {"min.insync.replicas": "1"}
-    assert refusing_problems(image, 1) == []
     assert "min.insync.replicas is lowered to the number of replicas on __transaction_state, safe." in report
     assert live_settings(node(), image.broker_configs)["default.replication.factor"] == 1
     three = node({"default.replication.factor": "3"})

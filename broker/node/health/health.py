@@ -30,7 +30,6 @@ from broker.node.health.problems import (
     foreign_problems,
     partition_problems,
     quorum_problem,
-    refusing_problems,
     repair_of,
     state_problems,
     trouble_problems,
@@ -45,7 +44,6 @@ from broker.node.parts.local_tasks import LocalTasks, TaskState
 from broker.node.parts.progress import Progress
 from broker.replicas import slow_cpu
 from broker.replicas.group_views import CATCH_UP_ENTRIES, alive_nodes
-from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
 from broker.shares.retention.held import Held, by_topic
 from broker.version import VERSION
@@ -302,7 +300,6 @@ class Health:
         if task is not None and task.kind == REPLACE:
             text = f"node {task.node_id} has been away for longer than {REPLACE_AFTER}, so its replicas are being rebuilt on other nodes"
             found.append(Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run chronik task cancel {task.task_id}", task.node_id))
-        found += refusing_problems(base.image(), int_setting(base.settings, "min.insync.replicas"))
         found += self._differences.problems(base.clock.now_ms())
         return found + self._partition_problems() + self._near_limits() + self._lagging() + self._reported()
 

@@ -11,12 +11,10 @@ import msgspec
 from broker.config import WORKER_STRIDE
 from broker.coordinator.groups import machine as groups
 from broker.coordinator.runtime.coordinators import NEW_NAMES_SHARE
-from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
 from broker.coordinator.transactions import machine as transactions
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.node.health.disk_traffic import Written
-from broker.partition.config import TopicConfig
 from chronik._values.size import size_text
 from wal.troubles import Troubles
 
@@ -171,22 +169,6 @@ def partition_problems(image: MetadataImage, leaders: LeaderTable) -> list[Probl
         if removed := missing.keys() - image.brokers.keys():
             action = f"start the removed {nodes_text(removed)} with an empty data directory, or give the replicas to other nodes: chronik rebalance"
         found.append(Problem("under_replicated_partitions", DEGRADED, text, action))
-    return found
-
-
-def refusing_problems(image: MetadataImage, default_min_insync: int) -> list[Problem]:
-    """Internal topics that refuse all writes. Clients see only that their coordinator is not available."""
-    found = []
-    for name, what in ((GROUPS_TOPIC, "commits of offsets"), (TRANSACTIONS_TOPIC, "transactions")):
-        topic = image.topics.get(name)
-        if topic is None:
-            continue
-        wanted = TopicConfig.parse(topic.configs, {"min.insync.replicas": default_min_insync}).min_insync_replicas
-        replicas = min(len(one.replicas) for one in topic.partitions)
-        if replicas < wanted:
-            text = f"{what} fail: {name} has min.insync.replicas={wanted}, but a partition with only {replicas} of these replicas"
-            action = f"add nodes, or run chronik config set topic {name} min.insync.replicas={replicas}"
-            found.append(Problem("too_few_replicas", DEGRADED, text, action))
     return found
 
 

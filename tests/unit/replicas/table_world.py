@@ -12,6 +12,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.records import (
     Record,
 )
+from broker.partition.config import TopicConfig
 from broker.replicas.table import Replicas
 from raft.core.membership import decode
 from tests.clock import ManualClock
@@ -77,7 +78,8 @@ class FakePartition:
     def __init__(self, topic: str, index: int, topic_id: bytes, context: Any) -> None:
         self.topic, self.index = topic, index
 
-    def configure(self, config: Any) -> None: ...
+    def configure(self, config: Any) -> None:
+        self.config = config
 
     def attach(self, group: Any) -> None: ...
 
@@ -91,7 +93,7 @@ class World:
         monkeypatch.setattr("broker.replicas.table.Partition", FakePartition)
         self.store, self.driver = FakeStore(), FakeDriver(node)
         self.clock = ManualClock()
-        parts: Any = (self.driver, self.store, SimpleNamespace(remove=lambda _: None), SimpleNamespace(clock=self.clock), lambda _: None)
+        parts: Any = (self.driver, self.store, SimpleNamespace(remove=lambda _: None), SimpleNamespace(clock=self.clock), TopicConfig.parse)
         starts: Any = SimpleNamespace(forget=lambda _: None)
         self.replicas = Replicas(*parts, generation, starts)
         self.image = MetadataImage()

@@ -20,6 +20,7 @@ from broker.metadata.records import (
     TopicRestored,
     TopicTrashed,
 )
+from broker.partition.config import TopicConfig
 from broker.replicas.table import CREATED_PER_TURN, Replicas
 from raft.core.core import Role
 from raft.core.membership import Membership, encode
@@ -158,7 +159,7 @@ def test_thousands_of_replicas_are_created_in_several_turns_by_the_newest_metada
 
 def test_many_small_topics_are_created_in_several_turns_and_share_their_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     world, parsed = World(monkeypatch, node=3), []
-    world.replicas.topic_config = parsed.append
+    world.replicas.topic_config = lambda configs: parsed.append(configs) or TopicConfig()
     world.see(image_of(*brokers(3)))
     world.replicas.metadata_is_current(world.image)
     world.change(*(TopicCreated(f"t{number}", topic_id(number), TOPIC.partitions) for number in range(1, 3 * CREATED_PER_TURN)))
@@ -302,3 +303,21 @@ def test_a_replica_that_was_lost_while_its_topic_was_deleted_is_no_empty_voter(m
     world.replicas.metadata_is_current(world.image)
     world.change(TopicRestored(topic_id(1), "t"))
     assert "damage" in world.store.groups[GROUP].quarantined
+
+
+def test_min_insync_replicas_is_capped_at_the_replicas_of_each_partition(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(monkeypatch, node=1)
+    world.see(image_of(*brokers(3)))
+    world.replicas.metadata_is_current(world.image)
+    world.change(TopicCreated("t", topic_id(1), (PartitionSpec((1,)), PartitionSpec((1, 2, 3))), {"min.insync.replicas": "2"}))
+
+    def minimums() -> list[int]:
+        return [world.replicas.by_id[group_id(topic_id(1), number)].config.min_insync_replicas for number in range(2)]
+
+    assert minimums() == [1, 2]
+    world.change(ReplicasAssigned(topic_id(1), 0, (1, 2, 3), original=(1,)))
+    assert minimums() == [1, 2], "the new replicas are still empty"
+    world.change(ReplicasAssigned(topic_id(1), 0, (1, 2, 3)))
+    assert minimums() == [2, 2]
+    world.change(ReplicasAssigned(topic_id(1), 1, (1,), original=(1, 2, 3), leaving=(2, 3)))
+    assert minimums() == [2, 1], "the voters leave before the move ends"
