@@ -16,7 +16,7 @@ from wal.entry import group_id
 from wal.filesystem import parent, read_file
 from wal.frame import HEADER_BYTES
 from wal.journal.journal import BLOCK_HEADER_BYTES
-from wal.journal.recovery import VOTE_UNKNOWN
+from wal.journal.recovery import VOTE_UNKNOWN, scan_file
 from wal.logs.group_log import GroupLog
 from wal.settings import BLOCK_BYTES
 from wal.tools import inspect
@@ -432,3 +432,29 @@ def test_the_loss_of_the_newest_journal_file_is_damage(older_copy):
     assert "newest journal file" in open_store(fs).groups[GROUP].quarantined
     fs.crash(Random(1), "none")  # before the quarantine is durable
     assert open_store(fs).groups[GROUP].quarantined.startswith(VOTE_UNKNOWN)
+
+
+@pytest.mark.parametrize(("proof", "is_noticed"), [("none", False), ("later flush", True), ("checkpoint", True)])
+def test_the_loss_of_many_last_flushes_is_noticed_only_if_something_later_names_them(proof, is_noticed):
+    """docs/formats/journal.md lists the damage that goes unnoticed."""
+    fs, store, log = new_store()
+    append(log, b"kept", 1)
+    flush(store)
+    kept = store.flushed_number
+    for _ in range(3):
+        append(log, b"acknowledged", 1)
+        flush(store)
+    last = store.flushed_number
+    if proof == "checkpoint":
+        checkpoint(store)
+    append(log, b"later", 1)
+    flush(store)
+    fs.crash(Random(1), "none")
+    for path in [path for path in fs.paths() if "/journal/" in path]:
+        for place in scan_file(memoryview(read_file(fs, path)), path, 0, 0):
+            is_spared = proof == "later flush" and place.header.number > last
+            if place.header.number > kept and not is_spared:
+                fs.lose_block(path, place.position)
+    log = open_store(fs).groups[GROUP]
+    assert payloads(log) == [b"kept"]
+    assert bool(log.quarantined) == is_noticed
