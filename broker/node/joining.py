@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
@@ -36,6 +36,7 @@ from broker.node.health.voters import seeds_not_joined
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
+from broker.replicas.forced_recovery import read_image
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.lost_entries import LostEntries
 from broker.replicas.repair import KeepFiles
@@ -53,6 +54,7 @@ REGISTER_TIMEOUT_MS = 3_000
 RETRY_S = 0.02
 VOTES_WAIT_MS = 5_000
 READ_AGAIN_S = 0.5
+META_CHECK_S = 1.0
 ASK_SEEDS_S, SEEDS_ANSWER_S = 1.0, 0.2
 REPORT_AFTER_S, REPORT_INTERVAL_S = 1.0, 0.5
 
@@ -120,21 +122,22 @@ class Joining:
         """If the log of `__meta` is damaged, replace this node's replica by a new, empty one, which follows the leader as a learner.
 
         Without a leader the node starts with the damaged log: its partitions may be needed. If the damage concerns its own state, it does not vote on
-        the metadata then.
+        the metadata then. `watch_meta` tries again.
         """
         base, identity = self._base, found.identity
-        log, storage = base.store.groups[META_GROUP], base.config.storage
-        problem = why_unusable(SnapshotStore(base.files, str(storage.snapshot_dir), storage.snapshot_compression), log)
+        log = base.store.groups[META_GROUP]
+        problem = why_unusable(self._snapshots(), log)
         found_damage = problem or await self._check_files(log)
         if not found_damage:
             return found
         logger.error("the log of %s is damaged: %s", META_TOPIC, found_damage)
         await self._lost.save(log)
-        damaged = max(generation_of(own_replica(log, base.node_id)), identity.generation, identity.meta_generation)
-        answer = await self._joiner.replace_meta(identity, damaged)
+        damaged = self._meta_generation(identity, log)
+        answer = await self._joiner.replace_meta(identity, damaged, self._members_without_seeds(log))
         if answer is None:
             log.quarantine(problem)  # otherwise only old entries are damaged, which this node does not need
-            logger.warning("%s has no leader that could replace the damaged log: restart this node when a majority of the others runs", META_TOPIC)
+            self._progress.old_meta_damage = "" if problem else found_damage
+            logger.warning("%s has no leader that could replace the damaged log; that is done when a majority of the others runs", META_TOPIC)
             return found
         kept = f"{base.quarantine}/{META_TOPIC}-{damaged}"
         KeepFiles(f"{base.directory}/wal/{META_TOPIC}", 0, kept, move=False).run()
@@ -147,6 +150,39 @@ class Joining:
         base.flush_now()
         logger.warning("the damaged log of %s is replaced by an empty one, which follows the leader", META_TOPIC)
         return BootstrapResult(identity, answer.voters, answer.learners)
+
+    async def watch_meta(self, member: Member, restart: Callable[[], None]) -> None:
+        """Restart the node when its log of `__meta` is damaged and a leader has granted a new replica. The log is replaced only at a start."""
+        group = member.meta_group
+        while not group.log.quarantined:
+            await self._pause(META_CHECK_S)
+            if self._progress.old_meta_damage and member.scrubbing.may_quarantine(group):
+                member.driver.elections.quarantine(group, DamageError(self._progress.old_meta_damage))
+        damaged = self._meta_generation(member.identity, group.log)
+        members = self._members_without_seeds(group.log)
+        while await self._joiner.replace_meta(member.identity, damaged, members) is None:
+            await self._pause(META_CHECK_S)
+        logger.warning("the node restarts in order to replace its damaged log of %s", META_TOPIC)
+        restart()
+
+    def _meta_generation(self, identity: Identity, log: GroupLog) -> int:
+        return max(generation_of(own_replica(log, self._base.node_id)), identity.generation, identity.meta_generation)
+
+    def _snapshots(self) -> SnapshotStore:
+        storage = self._base.config.storage
+        return SnapshotStore(self._base.files, str(storage.snapshot_dir), storage.snapshot_compression)
+
+    def _members_without_seeds(self, log: GroupLog) -> list[str]:
+        """Return the addresses of the other brokers, if this node has no seed to ask and its damaged log still has them. Blocks."""
+        own = self._base.node_id
+        if any(seed.node_id != own for seed in self._joiner.seeds):
+            return []
+        try:
+            brokers = read_image(log, self._snapshots()).brokers
+        except (DamageError, OSError) as error:
+            logger.warning("the addresses of the other nodes cannot be read (%s); name one in seed_nodes, and restart this node", error)
+            return []
+        return [broker.raft_address for broker in brokers.values() if broker.node_id != own]
 
     async def _check_files(self, log: GroupLog) -> str:
         """Read all segments of `__meta`. Returns what is damaged, "" if nothing is.

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from broker.partition.partition import Partition
 from chronik._base.errors import DamageError
-from raft.api import Clock, Disk
+from raft.api import Clock, Disk, Group
 from wal.api import CheckJob
 from wal.entry import Entry, GroupId
 from wal.filesystem import FileSystem, read_file, write_durably
@@ -280,12 +280,16 @@ class Scrubbing:
         """Quarantine the replica if a majority works without it, so that it is rebuilt."""
         group = found.partition.group
         if not group.log.quarantined and self._needs(found.partition, found.low_index, found.path):
-            voters = sorted({replica.node for replica in group.replicas() if replica.voter})
-            others = self._others_in_sync(found.partition.group_id)
-            if self._node not in voters or (len(others) > len(voters) // 2 and self._has_turn(voters)):
+            if self.may_quarantine(group):
                 group.read(Report(found.error), lambda error: None)
         else:
             del self.waiting[found.path]
+
+    def may_quarantine(self, group: Group) -> bool:
+        """Return whether a majority works without this node's replica, and no other node gives up its own now."""
+        voters = sorted({replica.node for replica in group.replicas() if replica.voter})
+        others = self._others_in_sync(group.log.group_id)
+        return self._node not in voters or (len(others) > len(voters) // 2 and self._has_turn(voters))
 
     def _has_turn(self, voters: Sequence[int]) -> bool:
         """Each node has a third of its turn; in the rest, the isr shrinks if it has quarantined its replica."""

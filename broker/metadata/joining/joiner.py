@@ -233,16 +233,19 @@ class Joiner:
         self._store.save(joined)
         return BootstrapResult(joined, voters=answer.voters, learners=answer.learners)
 
-    async def replace_meta(self, identity: Identity, damaged: int) -> JoinAnswer | None:
+    async def replace_meta(self, identity: Identity, damaged: int, members: Sequence[str] = ()) -> JoinAnswer | None:
         """The log of this node's replica of `__meta`, with generation `damaged`, is unusable: ask the leader for a new replica. Its membership is
-        committed, so a majority works without the old one. None if there is no leader within REPLACE_PATIENCE_MS."""
+        committed, so a majority works without the old one. None if there is no leader within REPLACE_PATIENCE_MS.
+
+        `members`: addresses to ask besides the seeds.
+        """
         own = self._registration.node_id
         fields = {"directory_id": identity.directory_id, "cluster_id": identity.cluster_id, "generation": identity.generation}
         request = msgspec.structs.replace(self._registration, damaged_meta=damaged, **fields)
         state = BootstrapDecision(own, self.seeds, identity, True)
         deadline_ms = self._clock.now_ms() + REPLACE_PATIENCE_MS
-        while state.other_seeds() and self._clock.now_ms() < deadline_ms:
-            addresses = state.addresses(await self._ask(state))
+        while (state.other_seeds() or members) and self._clock.now_ms() < deadline_ms:
+            addresses = (*state.addresses(await self._ask(state)), *members)
             answer = await self._request(addresses, request) if addresses else None
             if answer is not None and generation_of(answer.replica_of(own)) > damaged:
                 self.reasons = ()

@@ -28,6 +28,7 @@ from broker.node.health.problems import (
     Problem,
     coordinator_problems,
     foreign_problems,
+    has_damaged_meta,
     partition_problems,
     quorum_problem,
     repair_of,
@@ -49,6 +50,7 @@ from broker.shares.retention.held import Held, by_topic
 from broker.version import VERSION
 from raft.core.core import Role
 from raft.core.replica_id import node_of
+from wal.entry import META_GROUP, META_TOPIC
 
 LAGGING_MS = 10_000
 CLOCK_SKEW_MS = 1_000
@@ -253,8 +255,9 @@ class Health:
         if failure := audit.failure():
             text = f"the audit log cannot be written, so its events are lost: {failure}"
             found.append(Problem("audit_failing", DEGRADED, text, "check the disk and the permissions of audit.file", node))
+        found += self._meta_damage()
         trash = base.image().trash  # their damaged replicas are rebuilt when they are restored
-        damaged_logs = [log for group, log in base.store.quarantined.items() if group[:16] not in trash]
+        damaged_logs = [log for group, log in base.store.quarantined.items() if group[:16] not in trash and group != META_GROUP]
         quarantined = [f"{log.topic}-{log.partition} is quarantined: {log.quarantined}" for log in damaged_logs]
         action = "it is rebuilt from other replicas if there are any; otherwise see docs/operations/membership.md"
         found += [Problem("quarantined", DEGRADED, text, action, node) for text in quarantined[:QUARANTINED_SHOWN_MAX]]
@@ -276,6 +279,16 @@ class Health:
         found += trouble_problems(base.troubles, node) + self._forecast.problems(node) + self._own_check.problems()
         return found + self._certificates.problems(base.time.own_ms()) + self._stall()
 
+    def _meta_damage(self) -> list[Problem]:
+        node = self._base.node_id
+        action = "the node replaces it by itself, with a restart, when a majority of the others runs; otherwise see docs/operations/membership.md"
+        log = self._base.store.quarantined.get(META_GROUP)
+        if log is not None:
+            return [Problem("quarantined", DEGRADED, f"{META_TOPIC}-0 is quarantined: {log.quarantined}", action, node)]
+        if self._progress.old_meta_damage:
+            return [Problem("damaged_segment", DEGRADED, f"an old segment is damaged: {self._progress.old_meta_damage}", action, node)]
+        return []
+
     def _stall(self) -> list[Problem]:
         pause_ms, at_ms = self._base.watchdog.longest_pause.get()
         if pause_ms < STALL_MS:
@@ -290,7 +303,7 @@ class Health:
             return []
         membership = member.meta_group.core.membership
         voters = {node_of(replica) for replica in membership.voters}
-        quorum = quorum_problem(voters, self.alive(), self.leader_id()) if voters else None
+        quorum = quorum_problem(voters, self.alive(), self.leader_id(), self._without_meta()) if voters else None
         found = [problem for problem in (quorum, self._missing_voters()) if problem is not None]
         for node, absence in sorted(self.neighbours.absent.items()):
             where = f"node {node} ({base.links.peers.get(node, '')})"
@@ -302,6 +315,11 @@ class Health:
             found.append(Problem("node_replaced", DEGRADED, text, f"to stop this, start it or run chronik task cancel {task.task_id}", task.node_id))
         found += self._differences.problems(base.clock.now_ms())
         return found + self._partition_problems() + self._near_limits() + self._lagging() + self._reported()
+
+    def _without_meta(self) -> set[int]:
+        """Return the nodes whose replica of `__meta` is quarantined."""
+        others = {node for node, received in self.neighbours.reports().items() if has_damaged_meta(received.report.problems)}
+        return others | {self._base.node_id} if META_GROUP in self._base.store.quarantined else others
 
     def _missing_voters(self) -> Problem | None:
         member, base = self._progress.member, self._base

@@ -16,6 +16,7 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.node.health.disk_traffic import Written
 from chronik._values.size import size_text
+from wal.entry import META_TOPIC
 from wal.troubles import Troubles
 
 MIB = 1 << 20
@@ -113,8 +114,13 @@ def of_other_disk(problem: Problem, path: str) -> Problem:
     return msgspec.structs.replace(problem, code=f"other_{problem.code}", action=action)
 
 
-def quorum_problem(voters: Collection[int], alive: Collection[int], leader: int) -> Problem | None:
-    """A quorum of `__meta` that is lost, or that the next failure would end."""
+def has_damaged_meta(problems: Iterable[Problem]) -> bool:
+    """Return whether the node that reports these problems has no vote on `__meta`."""
+    return any(problem.code == "quarantined" and problem.reason.startswith(f"{META_TOPIC}-0 ") for problem in problems)
+
+
+def quorum_problem(voters: Collection[int], alive: Collection[int], leader: int, damaged: Collection[int] = ()) -> Problem | None:
+    """A quorum of `__meta` that is lost, or that the next failure would end. `damaged`: the nodes that respond, but cannot vote."""
     responding = sum(voter in alive for voter in voters)
     needed = len(voters) // 2 + 1
     missing = sorted(voter for voter in voters if voter not in alive)
@@ -123,6 +129,12 @@ def quorum_problem(voters: Collection[int], alive: Collection[int], leader: int)
         return Problem(
             "no_leader", UNHEALTHY, reason, f"start {nodes_text(missing)}; if their disks are lost, follow docs/operations/majority-lost.md"
         )
+    unfit = sorted(voter for voter in voters if voter in alive and voter in damaged)
+    if leader == -1 and responding - len(unfit) < needed:
+        reason = f"quorum not reached: got {responding - len(unfit)}/{len(voters)}, need {needed}; the metadata of {nodes_text(unfit)} is damaged"
+        can_return = len(voters) - len(unfit) >= needed
+        action = f"start {nodes_text(missing)}" if can_return else "too few sound nodes are left; follow docs/operations/majority-lost.md"
+        return Problem("no_leader", UNHEALTHY, reason, action)
     if leader == -1:
         reason = "no leader of the metadata is known, although a majority of its voters responds; an election is running"
         return Problem("no_leader", UNHEALTHY, reason, "wait some seconds; if it lasts, look for slow disks and lost connections in the logs")
