@@ -37,6 +37,10 @@ class Plan:
     """The unusable objects that the new manifest no longer names."""
     node_settings: NodeSettings | None = None
 
+    def has_tiered_objects(self, topic_ids: Set[bytes]) -> bool:
+        """Return whether the uploaded chains point to tiered objects of these topics. The last manifest pins those of the other chains."""
+        return any(chain.may_be_tiered and group[:16] in topic_ids for group, chain in self.progress.chains.items())
+
     def manifest(self, origin: str, time_ms: int) -> Manifest:
         """The manifest, once all uploads have reached the cut."""
         progress, cut = self.progress, self.cut

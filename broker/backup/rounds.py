@@ -191,8 +191,10 @@ class Rounds:
         """Return why a plan must not be published any more, or "". Until then, no pin keeps the objects of a deleted topic."""
         if plan.progress.history != self._history():
             return "the prefix was taken over during the backup"
+        image = self._context.image()
+        deleted = plan.cut.image.topics_by_id.keys() - image.topics_by_id.keys()
         took_long = self._context.wall_time_ms() > time_ms + self._period_ms
-        if took_long and plan.cut.image.topics_by_id.keys() - self._context.image().topics_by_id.keys():
+        if (took_long and deleted) or plan.has_tiered_objects(deleted - image.trash.keys()):
             return "topics were deleted during the backup"
         return ""
 

@@ -76,8 +76,8 @@ class Pins:
         return min(pinned.trees.get(group, () if pinned.growing else own), own, key=generation_of)
 
     async def topics(self) -> set[bytes]:
-        """The ids of the topics that have pinned objects. Raises BucketError."""
-        pinned = await self._load()
+        """The ids of the topics that have pinned objects, read anew: a later backup may have added one. Raises BucketError."""
+        pinned = await self._load(fresh=True)
         return {group[:16] for group in pinned.offsets}
 
     async def spares_orphans(self) -> bool:
@@ -85,13 +85,13 @@ class Pins:
         pinned = await self._load()
         return not pinned.histories <= {self._history()}
 
-    async def _load(self) -> Pinned:
+    async def _load(self, fresh: bool = False) -> Pinned:
         """Outdated offsets are safe, because later backups only raise them."""
         if self._read is None:
             return NOTHING
         async with self._lock:
             now_ms = self._clock.now_ms()
-            if now_ms >= self._fresh_until_ms:
+            if fresh or now_ms >= self._fresh_until_ms:
                 self._pinned = await self._store.read(self._read)
                 may_be_unmounted = self._pinned.growing and not self._pinned.offsets and not self._pinned.histories
                 self._fresh_until_ms = now_ms if may_be_unmounted else now_ms + self._store.limits.pins_fresh_ms

@@ -14,6 +14,8 @@ from broker.backup import rounds
 from broker.backup.archive import DATA, LABELS, MANIFESTS, Backup, BackupError, Chain, Manifest, OwnedArchive, manifest_name
 from broker.backup.keeping import CLOCK_AHEAD_MS_MAX, check_clock, kept_numbers
 from broker.backup.pinning import PinReader
+from broker.backup.source import Response
+from broker.metadata.image import TrashedTopic
 from broker.metadata.records import PrefixClaimed
 from broker.partition.partition import TopicConfig
 from broker.remote.bucket import BucketError
@@ -307,6 +309,29 @@ def pinning():
         chains = {group: Chain(1, 1, log_start_offset=start, spans=SPANS) for group, start in starts.items()}
         archive.publish(Manifest(number, "origin", history, number, 1, b"", chains, keep_ms=1000 if history == "old" else 10))
     return archive
+
+
+@pytest.mark.parametrize(("spans", "is_in_trash", "is_saved"), [(SPANS, False, False), (SPANS, True, True), ((), False, True)])
+def test_no_backup_points_to_the_objects_of_a_topic_that_was_deleted_during_its_round(world, spans, is_in_trash, is_saved):
+    topic = world.image.topics["t"]
+    world.image = replace(world.image, topics_by_id={topic.topic_id: topic})
+    source = world.sources[0]
+    answer = source.answer
+
+    async def save_and_delete(sender, payload):
+        response = msgspec.msgpack.decode(await answer(sender, payload), type=Response)
+        if response.done:
+            response.chains = {group: msgspec.structs.replace(chain, spans=spans) for group, chain in response.chains.items()}
+            trash = {topic.topic_id: TrashedTopic(topic, world.now_ms)} if is_in_trash else {}
+            world.image = replace(world.image, version=3, topics={}, topics_by_id={}, trash=trash)
+            world.replicas[0].clear()
+        return msgspec.msgpack.encode(response)
+
+    source.answer = save_and_delete
+    world.produce(world.groups[0], b"new")
+    world.save()
+    newest = world.archive.newest()
+    assert (newest.number, bool(newest.chains)) == (3, is_saved)
 
 
 def test_all_kept_backups_pin_and_few_manifests_are_read(pinning):

@@ -149,6 +149,14 @@ async def test_pinned_offsets_limit_deletions_and_are_read_again_later():
     assert await pins.deletable_below(group, 9) == 8
 
 
+async def test_a_topic_is_pinned_as_soon_as_its_first_backup_is_published():
+    pinned = {b"t" * 16 + bytes(4): 0}
+    pins = Pins(store_of(MemoryBucket()), Clock(), lambda _: Pinned(dict(pinned)))
+    assert await pins.topics() == {b"t" * 16}
+    pinned[b"u" * 16 + bytes(4)] = 0
+    assert await pins.topics() == {b"t" * 16, b"u" * 16}
+
+
 def test_the_pin_on_the_logs_ends_by_itself():
     clock = Clock()
     pins = Pins(SimpleNamespace(), clock)
