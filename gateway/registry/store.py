@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from math import inf
 from typing import TypeVar
 
 from gateway.registry.errors import Code, RegistryError
@@ -21,8 +22,6 @@ log = logging.getLogger("chronik_server")
 
 WRITE_S = 30.0
 BACKOFF_S = 0.01
-RELOAD_S = 3600.0
-"""After this time without a read the topic is read from its start, because compaction may have removed tombstones that this node has not seen."""
 
 SKIPPED = Trouble("schema_record_skipped", "check the subjects; the log of that node has the reason for each record", expires_ms=3_600_000)
 
@@ -38,9 +37,9 @@ class Store:
         self._lock = threading.RLock()
         self._reader: int | None = None
         """The thread that is inside `reading`, and has the lock."""
-        self._read_at_s = -RELOAD_S
+        self._read_at_s = -inf
         """When the last successful read began."""
-        self._failed_at_s = -RELOAD_S
+        self._failed_at_s = -inf
         self._failure = ""
 
     @contextmanager
@@ -100,10 +99,15 @@ class Store:
             time.sleep(random.uniform(0, BACKOFF_S))
 
     def _catch_up(self) -> list[Change]:
-        """Apply the new records, and return them."""
+        """Apply the new records, and return them.
+
+        If offsets are missing among them, the topic is read from its start: compaction may have removed tombstones that this node has not seen.
+        """
         began_s = time.monotonic()
         try:
-            chunk = self._topic.read(self._end if began_s - self._read_at_s < RELOAD_S else Place())
+            new = self._topic.read(self._end)
+            has_gap = not new.anew and len(new.records) < new.end.offset - self._end.offset
+            chunk = self._topic.read(Place()) if has_gap else new
         except RegistryError as error:
             self._failed_at_s, self._failure = time.monotonic(), str(error)
             raise
@@ -120,7 +124,7 @@ class Store:
             text = f"the schema registry has skipped {len(malformed)} of the records of {TOPIC} as malformed, the last at offset {malformed[-1]}"
             log.error("%s", text, extra=SKIPPED.logged(text))
         self._end, self._read_at_s = chunk.end, began_s
-        return [(record.key or b"", record.value) for record in chunk.records]
+        return [(record.key or b"", record.value) for record in new.records]
 
     def _referenced(self, subject: str, version: int) -> Schema:
         with self._lock:

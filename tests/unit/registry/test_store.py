@@ -56,6 +56,18 @@ def test_racing_changes_give_one_state_with_and_without_compaction(seed, monkeyp
     assert len(texts) > 20
 
 
+def test_a_deletion_is_noticed_although_compaction_has_removed_its_tombstone():
+    first = Api()
+    second = Api(first.topic)
+    first.register("deleted", '"int"')
+    assert second("GET /subjects") == ["deleted"]
+    first("DELETE /subjects/deleted")
+    first("DELETE /subjects/deleted?permanent=true")
+    first.register("kept", '"long"')
+    first.topic.records = first.topic.compacted().records
+    assert second("GET /subjects") == ["kept"]
+
+
 def foreign(subject, version, schema_id, schema, **more):
     key = {"subject": subject, "version": version, "magic": 1, "keytype": "SCHEMA"}
     value = {"subject": subject, "version": version, "id": schema_id, "schema": text(schema), "deleted": False, "references": None, **more}
