@@ -30,6 +30,7 @@ from broker.coordinator.transactions.wire import (
 )
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.leaders import LeaderTable
+from broker.metadata.restores import running_restores
 from broker.partition.api import AppendResult
 from broker.settings.broker import KEEP_DELETED
 from chronik._kafka.errors import ErrorCode
@@ -101,6 +102,7 @@ class MarkerSender:
     __slots__ = (
         "_asking",
         "_backoff_ms",
+        "_being_replaced",
         "_busy",
         "_incarnation",
         "_later",
@@ -125,6 +127,7 @@ class MarkerSender:
         self._timer = False
         self._pumping = False
         self._renamed: list[TopicImage] = []
+        self._being_replaced: set[bytes] = set()  # topic ids
         self._renamed_in: MetadataImage | None = None
 
     def begin(self, job: MarkerJob) -> None:
@@ -136,7 +139,8 @@ class MarkerSender:
     def _targets(self, delivery: _Delivery) -> list[_Target]:
         """The groups of this name that still lack the marker, that of the existing topic before those of deleted ones.
 
-        A replaced topic comes first while a restore copies its records, and so may have to copy the marker.
+        A replaced topic comes first while a restore copies its records, and so may have to copy the marker. While its restore runs, it gets
+        the marker whenever the transaction began: its leader may have heard of the restore late.
         """
         job, (topic, partition) = delivery
         image = self._parts.image()
@@ -149,7 +153,8 @@ class MarkerSender:
         for renamed in self._renamed_topics(image):
             until_ms = renamed.former_names.get(topic)
             was_open = until_ms is not None and job.transaction.started_ms <= until_ms + CLOCK_SKEW_MS
-            if was_open and renamed.name != topic and 0 <= partition < len(renamed.partitions):
+            is_being_replaced = until_ms is not None and renamed.topic_id in self._being_replaced
+            if (was_open or is_being_replaced) and renamed.name != topic and 0 <= partition < len(renamed.partitions):
                 found.insert(0 if renamed.being_copied else len(found), _Target(renamed.partitions[partition].group_id))
         return [one for one in found if one.group not in job.served and (one.required or self._parts.leaders.leader_of(one.group)[0] >= 0)]
 
@@ -158,6 +163,7 @@ class MarkerSender:
         if image is not self._renamed_in:
             topics = (*image.topics.values(), *(one.topic for one in image.trash.values()))
             self._renamed = [one for one in topics if one.former_names]
+            self._being_replaced = {one.replaced_id for one in running_restores(image).values()}
             self._renamed_in = image
         return self._renamed
 

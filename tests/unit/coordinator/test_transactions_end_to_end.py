@@ -18,7 +18,9 @@ from broker.coordinator.transactions.records import encode_key, encode_value
 from broker.coordinator.transactions.state import EPOCH_MAX, Transaction, TransactionState
 from broker.io.cluster_time import UNKNOWN
 from broker.io.steps import CHANGE
-from broker.metadata.image import MetadataImage, TrashedTopic
+from broker.metadata.image import MetadataImage, TaskImage, TrashedTopic
+from broker.metadata.records import Restoration
+from broker.metadata.tasks import RESTORE
 from broker.partition.verification import TransactionGate
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.batch import TRANSACTIONAL_BIT
@@ -352,6 +354,29 @@ def test_a_transaction_ends_in_a_deleted_topic_whose_name_is_used_again(commit: 
     one.leader = leader
     world.clock.advance(5_000)
     world.image = image
+    client.produce(0, "b/0")
+    client.end(not commit)
+    world.clock.advance(5_000)
+    world.check()
+    assert world.visible(0) == ["a/0" if commit else "b/0"]
+
+
+@pytest.mark.parametrize("commit", [True, False])
+def test_a_transaction_ends_in_a_replaced_topic_whose_leader_has_heard_of_the_restore_late(commit: bool) -> None:
+    world = World(5, bumps=True, loss=0)
+    client = Client(world)
+    client.init()
+    image, old = world.image, world.image.topics[DATA]
+    kept = replace(old, name="kept", replaced=True, former_names={DATA: world.clock.now_ms()})
+    world.clock.advance(60_000)
+    client.produce(0, "a/0")
+    restored = replace(old, topic_id=b"r" * 16, partitions=old.partitions[1:], restoring=True)
+    restoration = Restoration(restored.topic_id, old.topic_id, 1, 0, 0, replaced_id=old.topic_id)
+    task = TaskImage(1, RESTORE, "restore", 0, 1, restoration=restoration)
+    world.image = replace(image, topics={**image.topics, DATA: restored, "kept": kept}, tasks={1: task})
+    client.end(commit)
+    world.clock.advance(5_000)
+    world.image = image  # the restore is cancelled
     client.produce(0, "b/0")
     client.end(not commit)
     world.clock.advance(5_000)
