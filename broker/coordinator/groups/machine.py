@@ -132,7 +132,7 @@ class GroupsMachine:
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
         self._passed_ms = passed_ms or wall_time_ms
-        self._removed = RemovedMembers()
+        self._removed = RemovedMembers(clock)
         self._responses = PacedCalls(clock)
         self._warn_at_ms = 0
         self._shard: Shard | None = None
@@ -285,6 +285,8 @@ class GroupsMachine:
         return True
 
     def join(self, request: JoinRequest, done: JoinDone, request_bytes: int = 0) -> None:
+        self._removed.on_request(request.group_id, request.member_id)
+
         def failed(error: KafkaError) -> None:
             done(JoinResult(error.code, request.member_id))
 
@@ -320,6 +322,8 @@ class GroupsMachine:
         self._submit(request.group_id, action, failed, request_bytes=request_bytes)
 
     def sync(self, request: SyncRequest, done: SyncDone, request_bytes: int = 0) -> None:
+        self._removed.on_request(request.group_id, request.member_id)
+
         def failed(error: KafkaError) -> None:
             done(SyncResult(error.code))
 
@@ -339,6 +343,7 @@ class GroupsMachine:
     def heartbeat(
         self, group_id: str, generation_id: int, member_id: str, instance_id: str | None, done: Callable[[ErrorCode], None], request_bytes: int = 0
     ) -> None:
+        self._removed.on_request(group_id, member_id)
         beat = partial(self.rebalancer.heartbeat, group_id, generation_id, member_id, instance_id)
 
         def failed(error: KafkaError) -> None:
@@ -370,6 +375,8 @@ class GroupsMachine:
         request_bytes: int = 0,
     ) -> None:
         """Remove members. `done` gets one error per identity, without waiting for the rebalance that follows."""
+        for member_id, _ in identities:
+            self._removed.on_request(group_id, member_id)
 
         def action() -> Step | None:
             if self._maybe_pass_on(group_id, lambda classic, group: classic.leave(identities, group), done, failed, request_bytes):
@@ -387,14 +394,14 @@ class GroupsMachine:
             self.managed.run(type(managed), group_id, lambda group: group.remove_all(), done, failed)
         else:
             members = classic.members.values() if classic is not None else ()
-            self._removed.add(group_id, members, self._clock.now_ms())
+            self._removed.add(group_id, members)
             self.leave(group_id, [(one.member_id, one.instance_id) for one in members], done, failed)
 
     def commit(self, request: CommitRequest, done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed, request_bytes: int = 0) -> None:
         """Commit offsets. Counts as a heartbeat of the member."""
 
         def run() -> Outcome[dict[TopicPartition, ErrorCode]]:
-            self._removed.check_commit(request, self._clock.now_ms())
+            self._removed.check_commit(request)
             outcome = self.offsets.commit(request, self._wall_time_ms())
             if request.member_id and not request.transactional:
                 self.rebalancer.on_commit(request.group_id, request.member_id)

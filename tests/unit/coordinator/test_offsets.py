@@ -67,6 +67,30 @@ class TestCommit:
             groups.advance(60_000)
         assert groups.commit_offset(6, client=client) is ErrorCode.NONE
 
+    @pytest.mark.parametrize("notices_by", ["heartbeat", "commit", "leave", "join", "sync"])
+    def test_removed_consumer_cannot_commit_as_a_non_member_after_a_long_pause(self, groups: Groups, notices_by: str) -> None:
+        (paused,) = groups.stable_group(1)
+        client = groups.machine.describe("g").members[0].client_id
+        for _ in range(2):  # a restore may repeat this step
+            removed: Answer[object] = Answer()
+            groups.machine.remove_members("g", removed, removed.fail)
+            groups.advance(1_000)
+            groups.leave(groups.stable_group(1)[0].member_id)
+        groups.advance(3_600_000)
+        assert groups.commit_offset(5, client=client) is ErrorCode.NONE, "a tool with the same client id"
+        requests = {
+            "heartbeat": lambda: groups.beat(paused.generation_id, paused.member_id),
+            "commit": lambda: groups.commit_offset(900, generation=paused.generation_id, member=paused.member_id),
+            "leave": lambda: groups.leave(paused.member_id),
+            "join": lambda: groups.join(member=paused.member_id).value.error,
+            "sync": lambda: groups.sync(paused).value.error,
+        }
+        assert requests[notices_by]() is ErrorCode.UNKNOWN_MEMBER_ID
+        assert groups.commit_offset(900, client=client) is ErrorCode.UNKNOWN_MEMBER_ID
+        assert groups.fetch().offset == 5
+        groups.advance(120_000)
+        assert groups.commit_offset(6, client=client) is ErrorCode.NONE
+
     @pytest.mark.parametrize(("version", "code"), [(8, ErrorCode.ILLEGAL_GENERATION), (9, ErrorCode.GROUP_ID_NOT_FOUND)])
     def test_commit_with_generation_to_unknown_group_is_refused(self, groups: Groups, version: int, code: ErrorCode) -> None:
         assert groups.commit_offset(1, generation=3, member="x", version=version) is code
