@@ -9,7 +9,9 @@ from typing import Any, TypeVar
 import msgspec
 
 from broker.backup.restore.topic.saved_positions import SavedGroup
+from broker.backup.restore.topic.task.returning import Removal
 from broker.coordinator.coordination import Coordination
+from broker.coordinator.groups.consumer.epochs import EpochGroup
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.offsets import CommitRequest
 from broker.coordinator.groups.records import StoredOffset
@@ -30,12 +32,13 @@ _T = TypeVar("_T")
 
 
 class PresentGroup(msgspec.Struct, frozen=True):
-    """`offsets`: (topic, partition, committed offset), without those of earlier topics of the same name."""
+    """`offsets`: (topic, partition, committed offset), without those of earlier topics of the same name. `heartbeat_ms`: see `Removal`."""
 
     name: str
     members: int
     offsets: list[tuple[str, int, int]]
     is_queue: bool = False
+    heartbeat_ms: int = 0
 
 
 class _Search(msgspec.Struct, frozen=True):
@@ -82,9 +85,9 @@ class GroupPositions:
         partitions = [one.group_id for one in coordinators.partitions] if coordinators is not None else []
         return await self._on_leaders(partitions, lambda node, led: self._search.ask(node, _Search(led, "", topic, removes_members)))
 
-    async def remove_members(self, topic: str) -> int:
-        """Make the consumers of all groups with offsets in a topic that is being restored join again. Returns their number."""
-        return sum(group.members for group in await self.readers(topic, removes_members=True))
+    async def remove_members(self, topic: str) -> list[Removal]:
+        """Make the consumers of all groups with offsets in a topic that is being restored join again."""
+        return [Removal(group.members, group.heartbeat_ms) for group in await self.readers(topic, removes_members=True)]
 
     async def group(self, name: str) -> PresentGroup:
         partitions = [self._coordinator_partition(name)] if GROUPS_TOPIC in self._image().topics else []
@@ -175,7 +178,8 @@ class GroupPositions:
         entry, group = machine.state.entries.get(name), machine.find(name)
         stored = entry.all_offsets() if entry is not None else ()
         offsets = [(topic, number, one.offset) for topic, number, one in stored if topic in topics and one.topic_id in (b"", topics[topic].topic_id)]
-        return PresentGroup(name, group.member_count() if group is not None else 0, offsets, isinstance(group, ShareGroup))
+        heartbeat_ms = group.settings().number(f"{group.group_type}.heartbeat.interval.ms") if isinstance(group, EpochGroup) else 0
+        return PresentGroup(name, group.member_count() if group is not None else 0, offsets, isinstance(group, ShareGroup), heartbeat_ms)
 
     def _topic(self, topic_id: bytes, restoring: bool) -> TopicImage:
         topic = self._image().topics_by_id.get(topic_id)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from broker.backup.archive import Damaged
 from broker.backup.restore.topic.choosing import backup_of
@@ -23,8 +23,9 @@ from broker.remote.bucket import Readable
 from broker.remote.requests import Requests
 from chronik._kafka.errors import ErrorCode, KafkaError
 
-REJOIN_S = 6.0
-"""Removed members notice it at their next heartbeat, by default within 3 or 5 s. Until then they would read from their old positions."""
+HEARTBEAT_MS_MIN = 5_000
+"""Members of classic groups do not tell the interval of their heartbeats. By default it is 3 s."""
+HEARTBEAT_MARGIN_MS = 1_000
 LASTING = {
     ErrorCode.GROUP_ID_NOT_FOUND,
     ErrorCode.INVALID_REQUEST,
@@ -35,12 +36,19 @@ LASTING = {
 """Refusals that no retry ends: the group is of another kind now, or a limit is reached."""
 
 
+class Removal(NamedTuple):
+    """A consumer group whose `members` were removed. `heartbeat_ms`: the interval that its coordinator sets, or 0."""
+
+    members: int
+    heartbeat_ms: int
+
+
 class Groups(Protocol):
     """The groups of the running cluster. Implemented by `broker.node.parts.positions`. The methods raise KafkaError."""
 
     async def store(self, group: SavedGroup, topics: Mapping[str, TopicImage], restoring: bool) -> None: ...
 
-    async def remove_members(self, topic: str) -> int: ...
+    async def remove_members(self, topic: str) -> list[Removal]: ...
 
 
 class ReturningPositions:
@@ -54,6 +62,7 @@ class ReturningPositions:
         self._saved: SavedGroups | None = None
         self._left: list[SavedGroup] | None = None
         self._failures: list[str] = []
+        self._may_have_removed = restoration.whole  # a former controller may have come so far
 
     async def run(self, topic: TopicImage) -> list[str]:
         """Returns why groups lack their positions. After KafkaError, BackupError or BucketError it can be called again."""
@@ -71,9 +80,20 @@ class ReturningPositions:
                     raise KafkaError(error.code, f"group {group.name} has not got its positions yet: {error.message}") from error
                 self._failures.append(f"group {group.name} has refused its positions: {error.message}")
             self._left.pop()
-        if await self._groups.remove_members(topic.name):
-            await asyncio.sleep(REJOIN_S)
+        await self._remove_members(topic.name)
         return self._failures
+
+    async def _remove_members(self, topic: str) -> None:
+        """Wait for the next heartbeat of the removed members. Until then they would read from their old positions.
+
+        An earlier attempt may have emptied a group, without having waited.
+        """
+        is_repeated = self._may_have_removed
+        self._may_have_removed = True
+        removals = await self._groups.remove_members(topic)
+        intervals_ms = [one.heartbeat_ms for one in removals if one.members or is_repeated]
+        if intervals_ms:
+            await asyncio.sleep((max(HEARTBEAT_MS_MIN, *intervals_ms) + HEARTBEAT_MARGIN_MS) / 1000)
 
     async def _positions(self, topic: TopicImage, saved: list[SavedGroup]) -> list[SavedGroup]:
         later = self._restoration.later

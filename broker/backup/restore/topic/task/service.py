@@ -93,6 +93,8 @@ class TopicRestores:
         if topic is None:
             await self._end(task_id, CANCELLED)
             return
+        if task_id not in self._returning:  # before the task is whole, if possible: then no other controller has removed members
+            self._returning[task_id] = ReturningPositions(restoration, self._context.requests, self._peers.groups, self._context.replaced)
         if restoration.whole:
             await self._return_positions(task_id, restoration, topic)
             return
@@ -115,11 +117,9 @@ class TopicRestores:
             log.info("Task %d does not go on to the positions of groups: %s", task_id, error.message)
 
     async def _return_positions(self, task_id: int, restoration: Restoration, topic: TopicImage) -> None:
-        context = self._context
-        returning = self._returning.setdefault(task_id, ReturningPositions(restoration, context.requests, self._peers.groups, context.replaced))
         self.standings[task_id] = self.standings.get(task_id, Standing())._replace(done=restoration.offsets)
         try:
-            failures = await returning.run(topic)
+            failures = await self._returning[task_id].run(topic)
         except (KafkaError, BackupError, BucketError) as error:
             self._show(task_id, topic, restoration.offsets, [error.message if isinstance(error, KafkaError) else str(error)])
             await asyncio.sleep(RETRY_MS / 1000)
