@@ -55,11 +55,17 @@ class Model:
         self.has_scratch = False
         self.share_epoch = 0
         self.acquired_end = 0
+        self.writes = True
+
+    def reconnect_as_consumer(self):
+        """A node reads from a connection without Produce requests also while frames wait."""
+        self.writes = False
+        self.share_epoch = 0
 
     def next_step(self):
         """Return (request, version, response class, check). The class is None if no response comes."""
         weights = {
-            self.write: 20,
+            self.write: 20 if self.writes else 0,
             self.read: 8,
             self.wait_for_records: 12,
             self.ask_for_the_end: 10,

@@ -20,7 +20,7 @@ from tests.integration.pipelined import PARTITIONS, Model, PipeliningClient
 from tests.processes import ProcessCluster, wait_until
 
 CONNECTIONS = 4
-STEPS = 400
+STEPS = 250
 THROTTLED = "throttled"
 SHORT_OF_MEMORY = """
 from broker.network.memory_limiter import MemoryLimiter
@@ -111,12 +111,17 @@ def make_model(node, topic, seed):
 
 @pytest.mark.parametrize("client_id", ["free", THROTTLED])
 def test_pipelined_requests_agree_with_a_plain_model(node, client_id):
-    clients = [PipeliningClient(make_model(node, f"{client_id}-{seed}", seed), client_id) for seed in range(CONNECTIONS)]
+    models = [make_model(node, f"{client_id}-{seed}", seed) for seed in range(CONNECTIONS)]
 
     async def run_all():
+        clients = [PipeliningClient(model, client_id) for model in models]
         await asyncio.gather(*(client.run(node.process.kafka, node.tls, STEPS) for client in clients))
+        return {kind for client in clients for kind in client.answered}
 
-    asyncio.run(run_all())
-    assert len({kind for client in clients for kind in client.answered}) == 12, "each kind of request was answered"
+    answered = asyncio.run(run_all())
+    for model in models:
+        model.reconnect_as_consumer()
+    answered |= asyncio.run(run_all())
+    assert len(answered) == 12, "each kind of request was answered"
     if client_id == THROTTLED:
         assert node.metric("chronik_quota_throttle_seconds_total") > 0
