@@ -12,7 +12,9 @@ from pathlib import Path
 from tests.needs import lacking
 from tests.processes import ROOT
 
-LAST_RELEASE = "21ceac7d"
+LAST_RELEASE = "b3533404"
+RELEASE_0_6 = "21ceac7d"
+"""The last one that keeps last markers for ever, and lacks the whole positions of queues."""
 RELEASE_0_4 = "635cd293"
 """The last one that lacks the order by key, publishes no settings, and replicates through grpcio."""
 NOT_RUN = ("tests", "benchmarks", "docs", "web")

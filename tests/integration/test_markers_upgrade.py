@@ -1,4 +1,4 @@
-"""A job takes a new transactional id for each commit, as Flink does. Its markers leave a compacted topic once no replica runs the last release."""
+"""A job takes a new transactional id for each commit, as Flink does. Its markers leave a compacted topic once no replica runs 0.6.0."""
 
 from contextlib import closing
 
@@ -14,7 +14,7 @@ from tests.conditions import WAIT_S
 from tests.integration.commands import administer, ctl
 from tests.integration.compacted import CONFIG, ENVIRONMENT, TOPIC
 from tests.integration.nodes import FEW_COORDINATORS, in_sync
-from tests.integration.older import LAST_RELEASE, older_version
+from tests.integration.older import RELEASE_0_6, older_version
 from tests.integration.support import lead_again, make_topic, producer_of, reassign
 from tests.processes import ProcessCluster, wait_until
 
@@ -110,7 +110,7 @@ def upgrade(cluster, number):
 def test_markers_leave_after_the_upgrade_and_no_copy_shows_aborted_records(tmp_path):
     bucket = {"CHRONIK_REMOTE_URL": f"file://{tmp_path}/bucket", "CHRONIK_REMOTE_BACKUP_INTERVAL": "1h"}
     cluster = ProcessCluster(tmp_path / "source", environment=SETTINGS | bucket)
-    released = older_version(tmp_path / "older", LAST_RELEASE)
+    released = older_version(tmp_path / "older", RELEASE_0_6)
     for node in cluster.nodes.values():
         node.program = released
     with cluster, ProcessCluster(tmp_path / "target", 1, SETTINGS) as target:

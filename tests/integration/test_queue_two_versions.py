@@ -1,4 +1,4 @@
-"""Delayed jobs and open letters stay while the last release and this version share a cluster, a backup or a mirror."""
+"""Delayed jobs and open letters stay while 0.6.0 and this version share a cluster, a backup or a mirror."""
 
 import pytest
 
@@ -6,7 +6,7 @@ import chronik
 from tests.integration.buckets import GROUPS, OFTEN, restoring
 from tests.integration.commands import ctl
 from tests.integration.nodes import in_sync
-from tests.integration.older import LAST_RELEASE, older_version
+from tests.integration.older import RELEASE_0_6, older_version
 from tests.integration.test_queue_positions import KEEP, Queue, counts, data, lags_of
 from tests.integration.test_topic_restore import restore, save, with_bucket
 from tests.processes import wait_until
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 @pytest.fixture(scope="module")
 def released(tmp_path_factory):
-    return older_version(tmp_path_factory.mktemp("older"), LAST_RELEASE)
+    return older_version(tmp_path_factory.mktemp("older"), RELEASE_0_6)
 
 
 def running(program, directory, nodes=1):

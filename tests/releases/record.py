@@ -5,6 +5,7 @@ Since 0.3.0 it also has `bucket`, with tiered records and a backup, and `additio
 Since 0.4.0 the cluster also has `tests.releases.additions_0_4`, and node 2 has folders in `disk`.
 Since 0.5.0 it also has `tests.releases.additions_0_5`, and `shop` has the files of that application.
 Since 0.6.0 it also has `tests.releases.additions_0_6`, whose files are in `warehouse`.
+Since 0.7.0 it also has `tests.releases.additions_0_7`.
 """
 
 import sys
@@ -15,7 +16,7 @@ from pathlib import Path
 
 from tests.integration.buckets import OFTEN
 from tests.processes import ProcessCluster, wait_until
-from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, names, stored
+from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, names, stored
 
 HERE = Path(__file__).parent
 SETTLE_S = 15
@@ -28,6 +29,7 @@ def record(name, sources, folder):
     has_celery = (sources / "chronik" / "celery.py").is_file()
     has_topics = (sources / "chronik" / "_topics").is_dir()
     has_schedules = (sources / "chronik" / "_topics" / "schedules").is_dir()
+    has_positions = (sources / "broker" / "shares" / "operators" / "positions.py").is_file()
     remote = additions.environment(folder) if has_bucket else {}
     cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, **OFTEN, **remote, "PYTHONPATH": str(sources)})
     for node in cluster.nodes.values():
@@ -45,6 +47,8 @@ def record(name, sources, folder):
             additions_0_5.write(cluster, sources, folder / "shop")
         if has_schedules:
             additions_0_6.write(cluster, sources, folder / "warehouse")
+        if has_positions:
+            additions_0_7.write(cluster, sources, folder / "depot")
         for node in cluster.nodes.values():
             node.terminate()  # moves the records to segments
         if has_celery:
@@ -62,7 +66,7 @@ def record(name, sources, folder):
     found |= set() if is_first else names.supervised(sources, folder)
     (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found) if not names.ONLY_WITH_PROBLEMS.search(line)))
     with tarfile.open(HERE / f"{name}.tar.xz", "w:xz", preset=1) as archive:
-        for pattern in ("content", "additions", "bucket", "shop", "warehouse", "node-*/data", "node-*/disk"):
+        for pattern in ("content", "additions", "bucket", "shop", "warehouse", "depot", "node-*/data", "node-*/disk"):
             for path in folder.glob(pattern):
                 archive.add(path, path.relative_to(folder))
 

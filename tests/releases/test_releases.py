@@ -15,14 +15,15 @@ from kombu import Queue
 from broker.metadata.levels import FEATURE_LEVEL, RELEASES
 from tests.integration.support import ADMIN, make_topic, settle_leaders
 from tests.processes import ROOT, ProcessCluster, wait_until
-from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, celery_tasks, names, stored
+from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, celery_tasks, names, stored
 from tests.wire import Wire
 
 pytestmark = pytest.mark.cluster
 HERE = Path(__file__).parent
 FORMAT_1 = "3d34bdca"
-WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0", "07f031b9": "0.5.0", "21ceac7d": "0.6.0"}
-SINCE_0_6 = ["21ceac7d"]
+WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0", "07f031b9": "0.5.0", "21ceac7d": "0.6.0", "b3533404": "0.7.0"}
+SINCE_0_7 = ["b3533404"]
+SINCE_0_6 = ["21ceac7d", *SINCE_0_7]
 SINCE_0_5 = ["07f031b9", *SINCE_0_6]
 SINCE_0_4 = ["635cd293", *SINCE_0_5]
 
@@ -280,6 +281,25 @@ def test_what_0_6_added_is_whole(cluster, release):
         check_schedules(cluster, warehouse)
 
 
+def check_positions(cluster, depot):
+    """The replay runs its one job. The delayed job before it and the open letter stay, and finished jobs do not run again."""
+    settings = {one["name"]: one["value"] for one in json.loads(additions.ctl(cluster, "config show group loading --format json"))}
+    assert settings["share.keep.failed.enable"] == "true"
+    assert settings["share.rate.limit.declared"].startswith("pallets:1000/d")
+    assert "50" in settings["share.rate.limit.declared"]
+    assert [depot.keys(state) for state in ("delayed", "dead", "waiting")] == [["delayed"], ["broken-open"], ["replayed"]]
+    additions.ctl(cluster, "jobs loading run-now --yes")
+    assert sorted(depot.step("handle", "2")) == [["delayed", False], ["replayed", False]]
+    wait_until("all jobs to be finished", lambda: described(cluster, "loading")["lag"] == 0)
+
+
+def test_what_0_7_added_is_whole(cluster, release):
+    folder = cluster.nodes[1].directory.parent / "depot"
+    assert folder.is_dir() == (release in SINCE_0_7)
+    if release in SINCE_0_7:
+        check_positions(cluster, additions_0_7.Depot(cluster, ROOT, folder))
+
+
 @pytest.mark.parametrize("saved_by", WITH_BUCKET)
 def test_a_new_node_restores_the_backup(saved_by, tmp_path):
     recorded = unpacked(saved_by, tmp_path / "recorded")
@@ -302,6 +322,8 @@ def test_a_new_node_restores_the_backup(saved_by, tmp_path):
         if saved_by in SINCE_0_6:
             check_kept_records(cluster)
             check_jobs(cluster, additions_0_6.Warehouse(cluster, ROOT, recorded / "warehouse"))
+        if saved_by in SINCE_0_7:
+            check_positions(cluster, additions_0_7.Depot(cluster, ROOT, recorded / "depot"))
         assert cluster.surprises() == []
 
 
