@@ -148,7 +148,7 @@ class Appender:
         self._preparer = preparer
         self._isr = InSyncReplicas()
         self._expiry = ProducerExpiry()
-        self._expired: list[int] = []
+        self._expired: dict[int, int] = {}
         self._closings_wanted = 0
         self._log_start_wanted = 0
 
@@ -274,7 +274,6 @@ class Appender:
         base_offset = self.end_offset
         next_offset = stamp(records, list(prepared_batches(records)), base_offset, self._term)
         self._producers.marker_appended(marker, base_offset)
-        self._expiry.mark_used((marker.producer_id,))
         self._push(_Pending(records, base_offset, 1, 1))
         self._waiting_commit.add(WaitingAppend(next_offset, base_offset, -1, done))
 
@@ -361,7 +360,6 @@ class Appender:
         next_offset = stamp(records, batches, base_offset, self._term)
         if changes:
             self._producers.appended(changes)
-            self._expiry.mark_used(changes)
         self._push(_Pending(records, base_offset, count, len(batches)))
         self.appended_ms = now_ms
         if expired and not self.received_expired:
@@ -502,21 +500,20 @@ class Appender:
             done(ErrorCode.REQUEST_TIMED_OUT, -1)
 
     def tick(self, now_ms: int, producers_max: int) -> bool:
-        """On the leader, propose the expiry of producers. Returns whether any are due."""
+        """Note which producers are unused, and on the leader propose their expiry. Returns whether any are due."""
         if not self.leading:
+            self._expiry.watch(now_ms, self._producers.applied, self.config.producer_id_expiration_ms)
             return False
         self._maybe_drop_refused()
-        self._expired = self._expiry.due(now_ms, self._producers.applied.keys(), self.config.producer_id_expiration_ms, producers_max)
+        self._expired = self._expiry.due(now_ms, self._producers.applied, self.config.producer_id_expiration_ms, producers_max)
         if self._expired:
             self._commands.propose(self._make_expiry)
         return bool(self._expired)
 
     def _make_expiry(self) -> bytes | None:
         """Producers that have written since `tick` stay."""
-        overlay = self._producers.overlay
-        opened = self._producers.transactions.open
-        silent = tuple(p for p in self._expiry.still_unused(self._expired) if p not in overlay and p not in opened)
-        self._expired = []
+        silent = tuple(p for p, last_offset in self._expired.items() if self._producers.is_idle_since(p, last_offset))
+        self._expired = {}
         return encode_command(ExpireProducers(silent)) if silent else None
 
     def on_applied(self, index: int) -> None:
@@ -589,7 +586,7 @@ class Appender:
         self._proposed_end = self.group.log.next_offset
         self._log_start_wanted = self._marks.log_start_offset
         self._producers.forget_appended()
-        self._expiry.clear()
+        self._expiry.check_soon()
         self._isr.invalidate()
         self.appended_ms = self._context.wall_time_ms()  # the previous leader may have appended until now
         self.leading = True
@@ -604,7 +601,7 @@ class Appender:
         waiting = [*self._waiting_commit.take_all(), *self._waiting_flush.take_all(), *(item[1] for item in self._waiting_isr)]
         self._waiting_isr.clear()
         self._flush_bounds.clear()
-        self._expired = []
+        self._expired = {}
         self._clear_pending()
         self._producers.forget_appended()
         for item in waiting:

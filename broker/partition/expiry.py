@@ -1,12 +1,15 @@
 """Finds the producers that were unused for producer.id.expiration.ms, or that exceed the limit.
 
-The time counts from when this leader first saw the producer, on the driver's clock. Record timestamps come from clients, and the wall clock may jump:
-if a producer expired too early, its late retry would be appended twice. The expiry is replicated as a command.
+Every replica counts the time from when it first saw the producer's last batch, on the driver's clock. So a change of leader does not extend it.
+Record timestamps come from clients, and the wall clock may jump: if a producer expired too early, its late retry would be appended twice.
+The leader replicates the expiry as a command.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
+
+from broker.partition.producer_entry import ProducerEntry
 
 CHECK_INTERVAL_MS = 600_000
 NODE_PRODUCERS_MAX = 1_000_000
@@ -27,43 +30,35 @@ def fair_share(counts: Sequence[int], total_max: int = NODE_PRODUCERS_MAX) -> in
 
 
 class ProducerExpiry:
-    """Leader only; a new leader starts from zero. The precision is one check interval. Call `mark_used` at each idempotent append, `due` from the
-    timer."""
+    """Knows since when this replica has seen each producer's last offset, whoever has led meanwhile. The precision is one check interval."""
 
-    __slots__ = ("_checked_at_ms", "_used", "_used_at_ms")
+    __slots__ = ("_checked_at_ms", "_seen_at_ms")
 
     def __init__(self) -> None:
-        self._used: set[int] = set()
-        self._used_at_ms: dict[int, int] = {}
+        self._seen_at_ms: dict[int, int] = {}  # by the last offset of a producer
         self._checked_at_ms = -1
 
-    def clear(self) -> None:
-        self._used.clear()
-        self._used_at_ms.clear()
+    def check_soon(self) -> None:
         self._checked_at_ms = -1
 
-    def mark_used(self, producer_ids: Collection[int]) -> None:
-        self._used.update(producer_ids)
-
-    def due(self, now_ms: int, known: Collection[int], expiration_ms: int, producers_max: int) -> list[int]:
-        """Return the producers to expire, at most once per interval unless there are more than `producers_max`. `known`: those in the applied
-        state."""
-        interval_ms = min(CHECK_INTERVAL_MS, expiration_ms)
-        if self._checked_at_ms >= 0 and now_ms - self._checked_at_ms < interval_ms and len(known) <= producers_max:
-            if len(self._used) > 2 * len(self._used_at_ms):
-                self._used.intersection_update(self._used_at_ms)  # the others will count as new anyway, and clients can make any number
-            return []
+    def watch(self, now_ms: int, known: dict[int, ProducerEntry], expiration_ms: int) -> bool:
+        """Note the last offsets of the applied producers, at most once per interval. Return whether it was time for that."""
+        if self._checked_at_ms >= 0 and now_ms - self._checked_at_ms < min(CHECK_INTERVAL_MS, expiration_ms):
+            return False
         self._checked_at_ms = now_ms
-        used_at_ms = {producer_id: now_ms if producer_id in self._used else self._used_at_ms.get(producer_id, now_ms) for producer_id in known}
-        self._used_at_ms = used_at_ms
-        self._used.clear()
-        expired = [producer_id for producer_id, at_ms in used_at_ms.items() if now_ms - at_ms >= expiration_ms]
-        if len(known) - len(expired) > producers_max:
-            expired = sorted(used_at_ms, key=used_at_ms.__getitem__)[: len(known) - producers_max]
-        if len(expired) > MAX_EXPIRED_AT_ONCE:
-            self._checked_at_ms = -1  # the rest is due at the next call
-        return expired[:MAX_EXPIRED_AT_ONCE]
+        self._seen_at_ms = {entry.last_offset: self._seen_at_ms.get(entry.last_offset, now_ms) for entry in known.values()}
+        return True
 
-    def still_unused(self, producer_ids: Collection[int]) -> tuple[int, ...]:
-        """Return those of `producer_ids` that were not used since `due` returned them."""
-        return tuple(producer_id for producer_id in producer_ids if producer_id not in self._used)
+    def due(self, now_ms: int, known: dict[int, ProducerEntry], expiration_ms: int, producers_max: int) -> dict[int, int]:
+        """Return the producers to expire with their last offsets, at most once per interval unless there are more than `producers_max`."""
+        if len(known) > producers_max:
+            self.check_soon()
+        if not self.watch(now_ms, known, expiration_ms):
+            return {}
+        expired = [producer_id for producer_id, entry in known.items() if now_ms - self._seen_at_ms[entry.last_offset] >= expiration_ms]
+        if len(known) - len(expired) > producers_max:
+            oldest_first = sorted(known, key=lambda producer_id: known[producer_id].last_offset)
+            expired = oldest_first[: len(known) - producers_max]
+        if len(expired) > MAX_EXPIRED_AT_ONCE:
+            self.check_soon()
+        return {producer_id: known[producer_id].last_offset for producer_id in expired[:MAX_EXPIRED_AT_ONCE]}

@@ -100,6 +100,11 @@ class ProducerTable:
         known = self.find(producer_id)
         return known is not None and known.first_offset >= 0 and known.epoch == epoch
 
+    def is_idle_since(self, producer_id: int, offset: int) -> bool:
+        """Whether the producer's last batch or marker ends at `offset`, and it has no open transaction."""
+        known = self.find(producer_id)
+        return known is not None and known.last_offset == offset and known.first_offset < 0
+
     def next_sequence(self, producer_id: int, epoch: int) -> int:
         """Return the sequence that continues the producer's batches in this epoch."""
         known = self.find(producer_id)

@@ -7,6 +7,7 @@ import pytest
 from broker.partition import producers
 from broker.partition.api import AppendResult
 from broker.partition.expiry import CHECK_INTERVAL_MS, ProducerExpiry, fair_share
+from broker.partition.producer_entry import ProducerEntry
 from chronik._kafka.errors import ErrorCode
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind
@@ -194,9 +195,10 @@ def test_partitions_share_the_producers_of_a_node() -> None:
     assert fair_share([5, 90, 5], 100) == 100, "all have room"
     assert fair_share([5, 500, 5, 300], 100) == 45
     expiry = ProducerExpiry()
-    expiry.due(0, range(50), 1_000_000, 45)
-    expiry.mark_used(range(40))
-    assert sorted(expiry.due(10, range(50), 1_000_000, 45)) == list(range(40, 45)), "the longest unused"
+    known = {number: ProducerEntry(0, (), number) for number in range(50)}
+    expiry.due(0, known, 1_000_000, 45)
+    known |= {number: ProducerEntry(0, (), 50 + number) for number in range(40)}
+    assert sorted(expiry.due(10, known, 1_000_000, 45)) == list(range(40, 45)), "the longest unused"
 
 
 def test_active_producer_does_not_expire(leader: Replica) -> None:
@@ -207,10 +209,34 @@ def test_active_producer_does_not_expire(leader: Replica) -> None:
     assert [e.kind for e in leader.collect()] == [EntryKind.DATA]
 
 
-def test_ids_that_were_used_once_are_not_kept_until_the_next_check() -> None:
-    expiry = ProducerExpiry()
-    expiry.due(0, [1, 2], CHECK_INTERVAL_MS, 10)
-    expiry.mark_used(range(2, 100_000))
-    assert expiry.due(1, [1, 2, 3], CHECK_INTERVAL_MS, 10) == []
-    assert len(expiry._used) == 1
-    assert expiry.due(CHECK_INTERVAL_MS, [1, 2, 3], CHECK_INTERVAL_MS, 10) == [1]
+def test_a_producer_expires_in_time_although_the_leader_changes_every_hour():
+    """Producer 2 writes once more in hour 10, to another leader."""
+    replicas = [Replica() for _ in range(3)]
+    gone = {}
+    for hour in range(40):
+        leader = replicas[hour % 3]
+        before = leader.group.log.last_index
+        leader.lead(hour + 1)
+        for producer_id, sequence in {0: [(1, 0), (2, 0)], 10: [(2, 1)]}.get(hour, []):
+            leader.produce(idempotent(sequence, producer_id=producer_id))
+        leader.partition.tick(hour * 3_600_000)
+        leader.collect()
+        leader.commit()
+        leader.depose(hour + 2)
+        for follower in (one for one in replicas if one is not leader):
+            follower.follow(leader.group.log.all[before:])
+            follower.commit()
+            assert not follower.partition.tick(hour * 3_600_000)
+        for producer_id in {1, 2} - leader.partition.producers.applied.keys():
+            gone.setdefault(producer_id, hour)
+    assert gone == {1: 24, 2: 34}
+
+
+def test_a_producer_whose_batch_is_applied_while_its_expiry_waits_stays(leader):
+    leader.produce(idempotent(0))
+    leader.partition.tick(0)
+    leader.append(idempotent(1))
+    leader.collect()
+    assert leader.partition.tick(leader.partition.config.producer_id_expiration_ms)
+    leader.commit()
+    assert leader.collect() == []
