@@ -90,6 +90,7 @@ class Appender:
         "_closings_wanted",
         "_commands",
         "_context",
+        "_end_at_election",
         "_expired",
         "_expiry",
         "_flush_bounds",
@@ -141,6 +142,7 @@ class Appender:
         self._pending: list[_Pending] = []
         self._pending_records = 0
         self._proposed_end = 0
+        self._end_at_election = -1  # the log's end when this replica last began to lead
         self._waiting_commit = AppendQueue()
         self._waiting_flush = AppendQueue()
         self._waiting_isr: list[tuple[int, WaitingAppend]] = []
@@ -588,7 +590,9 @@ class Appender:
         self._producers.forget_appended()
         self._expiry.check_soon()
         self._isr.invalidate()
-        self.appended_ms = self._context.wall_time_ms()  # the previous leader may have appended until now
+        if self._proposed_end != self._end_at_election:
+            self._end_at_election = self._proposed_end
+            self.appended_ms = self._context.wall_time_ms()  # the previous leader may have appended until now
         self.leading = True
 
     def depose(self) -> None:

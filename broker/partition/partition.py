@@ -213,7 +213,7 @@ class Partition:
 
     @property
     def appended_ms(self) -> int:
-        """On the leader: wall time of the last append by a client, or of the election if that is later."""
+        """On the leader: wall time of the last append by a client, or of the first election of this replica after it."""
         return self._appender.appended_ms
 
     @property
