@@ -91,6 +91,8 @@ class GroupsMachine:
         "_clock",
         "_config",
         "_deleter",
+        "_expiry_at_ms",
+        "_expiry_in_ms",
         "_image",
         "_kinds",
         "_leadership",
@@ -135,6 +137,8 @@ class GroupsMachine:
         self._removed = RemovedMembers(clock)
         self._responses = PacedCalls(clock)
         self._warn_at_ms = 0
+        self._expiry_at_ms = 0  # while leading: the time of the next check for expired offsets
+        self._expiry_in_ms = config.retention_check_ms  # otherwise: what was left until then
         self._shard: Shard | None = None
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
         self.state = GroupsState()
@@ -181,10 +185,11 @@ class GroupsMachine:
             if entry.group is not None:
                 self.rebalancer.take_over(group_id, entry.group)
         self.managed.lead()
-        self._schedule_expiry()
+        self._schedule_expiry(self._expiry_in_ms)
 
     def depose(self) -> None:
         self._leadership += 1
+        self._expiry_in_ms = max(self._expiry_at_ms - self._clock.now_ms(), 0)
         self.managed.depose()
         self.rebalancer.depose()
 
@@ -499,12 +504,17 @@ class GroupsMachine:
         ]
         return GroupDescription(group.state.value, group.protocol_type or "", protocol, members)
 
-    def _schedule_expiry(self) -> None:
+    def _schedule_expiry(self, delay_ms: int) -> None:
+        """The interval adds up over this node's terms. So elections do not prevent the check, and after an outage clients get time to return."""
         leadership = self._leadership
-        self._clock.call_later(self._config.retention_check_ms, lambda: self._expire_offsets() if self._leadership == leadership else None)
+        self._expiry_at_ms = self._clock.now_ms() + delay_ms
+        self._clock.call_later(delay_ms, lambda: self._expire_offsets() if self._leadership == leadership else None)
 
     def _expire_offsets(self) -> None:
-        self._schedule_expiry()
+        if self.shard.refusal() is not ErrorCode.NONE:
+            self._schedule_expiry(TIMER_RETRY_MS)
+            return
+        self._schedule_expiry(self._config.retention_check_ms)
         config = self._config.with_retention_of(self._settings)
         self._for_all(lambda group_id: self._deleter.expire(group_id, self._passed_ms(), config))
 

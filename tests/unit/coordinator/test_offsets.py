@@ -14,7 +14,7 @@ from broker.coordinator.runtime.size_limit import RECOUNT_MS
 from broker.io.steps import LOOK, TURN
 from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import ErrorCode, KafkaError
-from tests.unit.coordinator.support import TOPIC_ID, Answer, Groups, marker, subscription
+from tests.unit.coordinator.support import TOPIC_ID, WALL_MS, Answer, Groups, marker, subscription
 
 DAY_MS = 86_400_000
 
@@ -275,6 +275,32 @@ class TestRetention:
         assert groups.fetch().offset == 3
         groups.advance(1_200_000)
         assert groups.fetch().offset == -1 and groups.state() == "none"
+
+    def test_offsets_expire_although_the_coordinator_moves_more_often_than_it_checks(self, groups: Groups) -> None:
+        groups.commit_offset(3)
+        moves = 0
+        while groups.fetch().offset == 3:
+            assert groups.wall_ms < WALL_MS + DAY_MS + 3 * 600_000
+            moves += 1
+            groups.fail_over(moves % 3)
+            groups.advance(240_000)
+        assert groups.wall_ms >= WALL_MS + DAY_MS
+
+    def test_clients_have_a_check_interval_to_return_after_an_outage(self, groups: Groups) -> None:
+        groups.commit_offset(3)
+        groups.shards[0].on_leadership(False)
+        groups.advance(2 * DAY_MS)
+        groups.fail_over(0)
+        groups.advance(599_000)
+        assert groups.fetch().offset == 3
+
+    def test_a_check_that_finds_no_lease_is_repeated_soon(self, groups: Groups) -> None:
+        groups.commit_offset(3, expires=groups.wall_ms + 1)
+        groups.lease = False
+        groups.advance(600_000)
+        groups.lease = True
+        groups.advance(1_000)
+        assert groups.fetch().offset == -1
 
     def test_a_pause_does_not_count(self) -> None:
         config = GroupConfig().with_retention_of({"offsets.retention.minutes": 1440, RETENTION_PAUSE: f"0-{10**14}"})
