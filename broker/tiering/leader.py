@@ -57,6 +57,12 @@ class TierLeader:
         self._thinned: object = None  # `_thinning_inputs` when nothing was due
         self._expired_bytes: tuple[object, int] = None, 0
 
+    def inherit_plans(self, former: TierLeader) -> None:
+        """Go on with the deletions that this replica planned in an earlier term. Otherwise frequent elections would prevent them."""
+        if former.next_sweep is not None and former.next_sweep[1] > self.partition.tier.swept_offset:
+            self.next_sweep = former.next_sweep
+        self.next_collection = former.next_collection
+
     @property
     def leads(self) -> bool:
         return self.partition.leader_epoch == self.term and self.partition.group.serving

@@ -16,7 +16,7 @@ from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.prefixes import origin_of
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
-from broker.remote.bucket import BucketError, RefusedDeletion, is_directory
+from broker.remote.bucket import BucketError, MissingObject, RefusedDeletion, is_directory
 from broker.remote.ownership import NotOwner
 from broker.remote.pins import Pins
 from broker.remote.requests import FAILING
@@ -103,6 +103,7 @@ class Tiering:
         self.failures: dict[GroupId, str] = {}
         self._short: Collection[int] = ()
         self._leaders: dict[GroupId, TierLeader] = {}
+        self._former: dict[GroupId, TierLeader] = {}  # of this node's last term, while it follows
         self._round: list[GroupId] = []
         self._queue: deque[TierLeader] = deque()
         self._queued: set[GroupId] = set()  # in `_queue`, or with a worker
@@ -115,6 +116,7 @@ class Tiering:
         self._topics: set[bytes] = set()  # those of `_image` that may have objects
         self._gone_ms: dict[str, int] = {}
         self._topic_sweep_ms: int | None = None
+        self._first_sweep_ms: int | None = None  # without tiered topics; it counts from this node's first term as the controller
         self._topic_sweep = OneAtATime(context.tasks.spawn)
 
     def obstacle(self, config: TopicConfig) -> str:
@@ -133,7 +135,7 @@ class Tiering:
         """Called about twice a second, if there is or was a bucket."""
         context = self.context
         if not self._round:
-            self._round = list(dict.fromkeys((*context.partitions, *self._leaders)))
+            self._round = list(dict.fromkeys((*context.partitions, *self._leaders, *self._former)))
             self._maybe_sweep_topics(now_ms)
         if self._leaders and now_ms >= self._disk_check_ms:
             self._short, self._disk_check_ms = context.short_of_disk(), now_ms + RETRY_MS
@@ -163,13 +165,18 @@ class Tiering:
         if leader is not None:
             if leader.leads and leader.partition is partition:
                 return leader
-            self._recovered(self._leaders.pop(group))
+            self._former[group] = self._leaders.pop(group)
+            self._recovered(leader)
             for kind in (BEHIND, NOT_DELETED):
                 self.context.troubles.clear(kind, _name(leader.partition))
+        if group in self._former and self._former[group].partition is not partition:
+            del self._former[group]
         if partition is None or not (partition.config.tiered or partition.tier.version) or partition.observed or not partition.group.serving:
             return None
         folder = f"{self._root()}/{partition.topic_id.hex()}/{partition.index}"
         leader = self._leaders[group] = TierLeader(partition, self.store, self.cache, folder, self.context.new_id)
+        if group in self._former:
+            leader.inherit_plans(self._former.pop(group))
         return leader
 
     def _visit(self, leader: TierLeader, segments: Sequence[SegmentSummary], now_ms: int) -> None:
@@ -334,7 +341,12 @@ class Tiering:
         _, planned = leader.next_collection
         tree = await self.context.pins.oldest_tree(leader.partition.group_id, planned)
         if generation_of(tree) > leader.collected_generation:
-            await leader.collect(tree)
+            try:
+                await leader.collect(tree)
+            except MissingObject:
+                may_be_collected = tree is planned and generation_of(planned) < generation_of(leader.partition.tier.spans)
+                if not may_be_collected:  # by another leader since the plan; the next plan has the current tree
+                    raise
             leader.next_collection = None
         else:
             leader.next_collection = self.context.clock.now_ms() + max(self.context.pins.grace_ms, self.store.limits.pins_fresh_ms), planned
@@ -369,8 +381,10 @@ class Tiering:
         if image is not self._image:
             topics = (*image.topics.values(), *(one.topic for one in image.trash.values()))
             self._image, self._topics = image, {one.topic_id for one in topics if "remote.storage.enable" in one.configs}
+        if self._first_sweep_ms is None:
+            self._first_sweep_ms = now_ms + FIRST_TOPIC_SWEEP_MS
         if self._topic_sweep_ms is None:
-            self._topic_sweep_ms = now_ms + (0 if self._topics else FIRST_TOPIC_SWEEP_MS)
+            self._topic_sweep_ms = now_ms if self._topics else self._first_sweep_ms
         if now_ms >= self._topic_sweep_ms or not before <= self._topics:
             self._topic_sweep_ms = now_ms + self._limits.topic_sweep_ms
             self._topic_sweep.maybe_start(partial(self._sweep_topics, now_ms))
