@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Set
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
 
@@ -17,6 +17,7 @@ import msgspec
 from broker.backup.archive import Archive, BackupError, Chain, Manifest, NodeSettings, OwnedArchive, Progress
 from broker.backup.cutting import ClusterCut, cut_cluster
 from broker.backup.keeping import period_ms
+from broker.backup.leaderless import LeaderlessTimes
 from broker.backup.planning import Plan, may_go_on_without, plan_round
 from broker.backup.saving import Upkeep
 from broker.backup.source import Request, Response, Step, place_of
@@ -57,6 +58,7 @@ class RoundContext:
     new_id: Callable[[], bytes]
     node_settings: Callable[[MetadataImage], NodeSettings | None] = lambda _: None
     keep_ms: int = RemoteConfig().backup_keep_ms
+    leaderless: LeaderlessTimes = field(default_factory=LeaderlessTimes)
 
 
 class Rounds:
@@ -72,7 +74,6 @@ class Rounds:
         self.complete_ms = self.size_bytes = 0
         self.obstacle = ""
         self.stale: list[str] = []
-        self._missing_ms: dict[bytes, int] = {}  # since when each partition has had no leader
         self._loaded = False
         self._progress = Progress(0, "", {})
         self._unnoted = self._noted = False  # there is progress that the bucket lacks; the bucket has some
@@ -182,9 +183,7 @@ class Rounds:
         return overtaken
 
     def _may_lack(self, groups: Set[bytes]) -> bool:
-        now_ms = self._context.wall_time_ms()
-        self._missing_ms = {group: self._missing_ms.get(group, now_ms) for group in groups}
-        leaderless_ms = {group: now_ms - since_ms for group, since_ms in self._missing_ms.items()}
+        leaderless_ms = self._context.leaderless.note_cut(groups, self._context.wall_time_ms())
         return may_go_on_without(leaderless_ms, self._limits.leaderless_ms, self.last, self._history())
 
     def _outdated(self, plan: Plan, time_ms: int) -> str:

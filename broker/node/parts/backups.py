@@ -104,6 +104,7 @@ class Backups:
         if self._care is not None and not (is_in_charge and is_unchanged):
             self._resign(self._care)
         if not is_in_charge:
+            self._context.leaderless.keep_only(self._is_leaderless)
             return
         if self._care is None:
             self._context = replace(self._context, keep_ms=base.remote.backup_keep_ms)
@@ -122,6 +123,10 @@ class Backups:
             base.troubles.report(BEHIND, self._behind)
         else:
             base.troubles.clear(BEHIND)
+
+    def _is_leaderless(self, group: bytes) -> bool:
+        leader, _ = self._base.leaders.leader_of(GroupId(group))
+        return leader < 0 and group[:16] in self._base.image().topics_by_id
 
     def _resign(self, care: BackupCare) -> None:
         care.stop()
