@@ -110,6 +110,12 @@ class Leadership:
             self.carry_out(step)
             yield 5 * CHANGE
 
+    def follow(self, now_ms: int) -> None:
+        """Note on a follower of `__meta` which nodes are dead. One that has no leader may be cut off itself, and knows nothing."""
+        alive = alive_nodes(self._driver)
+        if self._driver.groups[META_GROUP].leader in alive:
+            self._reconciler.note_alive(now_ms, self._image(), alive)
+
     def complete_voters(self) -> None:
         """While `__meta` lacks voters, take its next step without waiting for `reconcile`: new nodes are not ready until then."""
         meta, clock = self._driver.groups[META_GROUP], self._driver.clock

@@ -255,9 +255,13 @@ class Reconciler:
         self._pauses: dict[GroupId, _Pause] = {}
         self._transfer_after_ms: dict[GroupId, int] = {}
 
+    def note_alive(self, now_ms: int, image: MetadataImage, alive: frozenset[int]) -> None:
+        """Note which brokers are dead. Followers do so too, because they may lead next."""
+        self._dead_since_ms = {broker: self._dead_since_ms.get(broker, now_ms) for broker in image.brokers.keys() - alive}
+
     def plan_meta(self, now_ms: int, image: MetadataImage, view: GroupView, alive: frozenset[int]) -> Step | None:
         """Return the next step for the group of `__meta`."""
-        self._dead_since_ms = {broker: self._dead_since_ms.get(broker, now_ms) for broker in image.brokers.keys() - alive}
+        self.note_alive(now_ms, image, alive)
         lost = frozenset(broker for broker, since_ms in self._dead_since_ms.items() if now_ms - since_ms >= LOST_AFTER_MS)
         return plan_meta(image, view, alive, lost)
 

@@ -434,6 +434,8 @@ class Member:
     def _reconcile(self, now_ms: int) -> Steps[None]:
         if self._base.machine.serving:
             yield from self.leadership.reconcile(now_ms)
+        else:
+            self.leadership.follow(now_ms)
 
 
 def _policy(base: NodeBase, driver: Driver, unfit: Callable[[], frozenset[int]]) -> ControllerPolicy:
