@@ -1,0 +1,88 @@
+"""A partition refuses a batch of an unknown producer once, unless it is the first. Real producers that it has forgotten must go on."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, contextmanager
+
+import pytest
+from confluent_kafka.admin import AdminClient
+
+import chronik
+from tests.conditions import WAIT_S
+from tests.integration.support import ADMIN, consume, make_topic, produce, producer_of
+from tests.processes import ProcessCluster, wait_until
+from tests.wire import Wire
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("forgotten"), 1, {"CHRONIK_KAFKA__PRODUCER_ID_EXPIRATION_MS": "500"}) as running:
+        yield running
+        assert running.surprises() == []
+
+
+@contextmanager
+def librdkafka(cluster, topic):
+    producer = producer_of(cluster, **{"batch.num.messages": 1})
+    yield lambda values: produce(producer, topic, values)
+
+
+@contextmanager
+def kafka_python(cluster, topic):
+    from kafka import KafkaProducer
+
+    with closing(KafkaProducer(bootstrap_servers=cluster.bootstrap, enable_idempotence=True, batch_size=1)) as producer:
+        yield lambda values: [sent.get(WAIT_S) for sent in [producer.send(topic, value) for value in values]]
+
+
+@contextmanager
+def aiokafka(cluster, topic):
+    from aiokafka import AIOKafkaProducer
+
+    async def start():
+        producer = AIOKafkaProducer(bootstrap_servers=cluster.bootstrap, enable_idempotence=True)
+        await producer.start()
+        return producer
+
+    async def send(values):
+        async with asyncio.timeout(WAIT_S):
+            await asyncio.gather(*[await producer.send(topic, value) for value in values])
+
+    with asyncio.Runner() as runner:
+        producer = runner.run(start())
+        yield lambda values: runner.run(send(values))
+        runner.run(producer.stop())
+
+
+@contextmanager
+def own_client(cluster, topic):
+    sender = chronik.Topic(topic, bytes, url=f"chronik://{cluster.bootstrap}")
+    yield lambda values: [sender.send(value) for value in values]
+
+
+def let_expire(cluster, topic):
+    with Wire(cluster.nodes[1].kafka) as wire:
+        wait_until("the expiry of the producer", lambda: not wire.producers(topic))
+    return True
+
+
+def create_again(cluster, topic):
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **ADMIN})
+    admin.delete_topics([topic])[topic].result(WAIT_S)
+    make_topic(cluster, topic, replicas=1)
+    return False
+
+
+@pytest.mark.parametrize("forget", [pytest.param(let_expire, marks=pytest.mark.slow), create_again])
+@pytest.mark.parametrize("client", [librdkafka, kafka_python, aiokafka, own_client])
+def test_a_forgotten_producer_stores_each_record_once_and_in_order(cluster, client, forget):
+    topic = make_topic(cluster, f"{client.__name__}-{forget.__name__}", replicas=1)
+    before = [b"before %d" % number for number in range(3)]
+    after = [b"after %d" % number for number in range(20)]
+    with client(cluster, topic) as send:
+        send(before)
+        keeps_records = forget(cluster, topic)
+        send(after)
+    expected = before + after if keeps_records else after
+    assert consume(cluster, topic, len(expected)) == expected
