@@ -1,7 +1,7 @@
 """Sphinx configuration of `make docs`.
 
-The pages are plain Markdown, so that they also read well in the repository. The navigation is therefore added here: it has a section for each
-folder, with the pages in the order in which the manual's first page lists them.
+The pages are plain Markdown, so that they also read well in the repository. The navigation is therefore added here: it has the groups and pages
+that the contents of the manual's first page list.
 """
 
 from __future__ import annotations
@@ -12,36 +12,37 @@ from pathlib import Path
 from sphinx.application import Sphinx
 
 DOCS = Path(__file__).parent
-SECTIONS = {
-    "getting-started": ["Overview <../README>"],
-    "guides": [],
-    "operations": [],
-    "reference": ["../CHANGELOG", "../SECURITY"],
-    "internals": ["../ARCHITECTURE", "../CONTRIBUTING", "../benchmarks/README", "formats/README", "adr/README"],
-}
-"""Each folder, and the pages from elsewhere that its section also lists."""
 
 project = html_title = "Chronik"
 extensions = ["myst_parser"]
 root_doc = "docs/README"
-include_patterns = ["docs/**.md", "README.md", "CHANGELOG.md", "SECURITY.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "benchmarks/README.md"]
+include_patterns = [
+    "docs/**.md",
+    "README.md",
+    "CHANGELOG.md",
+    "changelogs/*.md",
+    "SECURITY.md",
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "benchmarks/README.md",
+]
 exclude_patterns = [".*", "build", "web"]
 myst_heading_anchors = 4
 smartquotes = False
 highlight_language = "text"
 suppress_warnings = [
     "misc.highlighting_failure",  # Examples contain "…".
-    "toc.not_included",  # Decisions and formats are reached from their own lists.
+    "toc.not_included",  # Internals, decisions, formats and older releases are reached by links.
 ]
 html_theme = "furo"
 html_copy_source = html_show_copyright = html_use_index = False
 
 
-def pages_of(folder: str) -> list[str]:
-    """The pages of a folder. Those that the contents do not name come last."""
-    contents = (DOCS / "README.md").read_text("utf-8").partition("## Contents")[2]
-    listed = re.findall(rf"\]\(({folder}/[\w-]+)\.md", contents)
-    return list(dict.fromkeys(listed + sorted(f"{folder}/{page.stem}" for page in (DOCS / folder).glob("*.md"))))
+def sidebar() -> dict[str, list[str]]:
+    """The pages of each group, as the contents of the first page list them."""
+    contents = (DOCS / "README.md").read_text("utf-8").partition("\n## Contents\n")[2].partition("\n## ")[0]
+    sections = (section.partition("\n") for section in contents.split("\n### ")[1:])
+    return {title: re.findall(r"\]\((.+?)\.md\)", links) for title, _, links in sections}
 
 
 def toctree(*lines: str) -> str:
@@ -50,8 +51,8 @@ def toctree(*lines: str) -> str:
 
 def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     if page == root_doc:
-        for folder, others in SECTIONS.items():
-            source[0] += toctree(f":caption: {folder.replace('-', ' ').capitalize()}", "", *pages_of(folder), *others)
+        for title, pages in sidebar().items():
+            source[0] += toctree(f":caption: {title}", "", *pages)
 
 
 def write_index(app: Sphinx, error: Exception | None) -> None:

@@ -229,7 +229,7 @@ def consume(cluster: ProcessCluster, topic: str, count: int, partition: int = 0,
 def rewind_targets(consumer: Consumer) -> list[TopicPartition]:
     """The committed offsets, 0 for none, of the partitions that were read since their assignment or the last seek.
 
-    The others need no seek. librdkafka may still look up their first offset, and would then go there a second time (docs/getting-started/clients.md).
+    The others need no seek. librdkafka may still look up their first offset, and would then go there a second time (docs/reference/client-issues.md).
     """
     read = [one for one in consumer.position(consumer.assignment()) if one.offset >= 0]
     committed = consumer.committed(read, WAIT_S) if read else []

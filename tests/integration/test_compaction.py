@@ -45,7 +45,7 @@ def with_kafka_python(cluster: ProcessCluster) -> Values:
         bootstrap_servers=cluster.bootstrap.split(","),
         auto_offset_reset="earliest",
         enable_auto_commit=False,
-        metadata_max_age_ms=1_000,  # `end_offsets` learns of a new leader in no other way (docs/getting-started/clients.md)
+        metadata_max_age_ms=1_000,  # `end_offsets` learns of a new leader in no other way (docs/reference/client-issues.md)
     )
     partition = PythonPartition(TOPIC, 0)
     consumer.assign([partition])

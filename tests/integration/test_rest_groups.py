@@ -221,7 +221,7 @@ def librdkafka(servers, name, **more):
 
 def kafka_python(servers, name):
     consumer = KafkaConsumer(name, bootstrap_servers=servers, group_id=name, heartbeat_interval_ms=200)
-    # Metadata that arrives later starts a second join, which can leave the library outside the group (docs/getting-started/clients.md).
+    # Metadata that arrives later starts a second join, which can leave the library outside the group (docs/reference/client-issues.md).
     assert name in consumer.topics()
     return consumer, lambda: consumer.poll(100)
 

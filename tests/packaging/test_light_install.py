@@ -23,7 +23,7 @@ from tests.processes import wait_until
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(900)]  # they install from the package index
 FOUR = {"chronik", "cramjam", "crc32c", "msgspec"}
 UV_PINNED = dict.fromkeys(("UV_CONSTRAINT", "UV_BUILD_CONSTRAINT"), PINNED["PIP_CONSTRAINT"])
-(SHOP,) = re.findall(r"```python\n(.*?)```", (CHECKOUT / "README.md").read_text(), re.DOTALL)
+(SHOP,) = re.findall(r"```python\n(# shop.py\n.*?)```", (CHECKOUT / "README.md").read_text(), re.DOTALL)
 FIELDS = ("customer", "drink")
 AVRO = Schema.avro({"type": "record", "name": "Order", "fields": [{"name": name, "type": "string"} for name in FIELDS]})
 PROTOBUF = Schema.protobuf('syntax = "proto3"; message Order { string customer = 1; string drink = 2; }', "protobuf-value")

@@ -1,4 +1,4 @@
-"""Pages and messages call the command `chronik`. The older programs have one page."""
+"""Pages and messages call the command `chronik`. The README and one page show the other programs."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ OLD_NAME = re.compile(r"kraft-ctl|chronik-server|kraft-server|\bchronikctl\b")
 OLD_COMMAND = re.compile(rf"(?:{OLD_NAME.pattern})\s+(?:{'|'.join(COMMANDS)})(?![\w-])")
 PACKAGES = ("admin_api", "broker", "chronik", "cli", "gateway", "raft", "supervisor", "wal")
 
-HISTORY = ("CHANGELOG.md", "docs/reference/older-releases.md", "docs/operations/upgrade-from-older.md")
+HISTORY = (*ROOT.glob("changelogs/*.md"), "docs/operations/upgrade-from-older.md")
 """These pages describe releases that had only the older programs."""
 OWN_PAGE = "docs/reference/older-programs.md"
 MAY_NAME_A_PROGRAM = (
+    "docs/README.md",  # its contents have the title of that page
     "docs/operations/containers.md",  # the image starts one
     "ARCHITECTURE.md",  # it says which file has which program
     "benchmarks/README.md",  # comparisons start older releases
@@ -41,7 +42,7 @@ def old_messages(source):
 
 
 def test_pages_say_chronik():
-    pages = set(PAGES) - {ROOT / name for name in (*HISTORY, OWN_PAGE)}
+    pages = set(PAGES) - {ROOT / name for name in (*HISTORY, OWN_PAGE, "README.md")}
     lenient = {ROOT / name for name in MAY_NAME_A_PROGRAM}
     assert old_lines(pages - lenient, OLD_NAME) + old_lines(lenient, OLD_COMMAND) == []
 

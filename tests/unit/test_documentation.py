@@ -65,6 +65,29 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
     assert set(PAGES) <= reached
 
 
+def test_the_contents_list_each_page_for_users_once():
+    contents = (ROOT / "docs" / "README.md").read_text().partition("\n## Contents\n")[2].partition("\n## ")[0]
+    listed = [ROOT / "docs" / name for name in re.findall(r"\]\((\w.+?)\)", contents)]
+    pages = {page for folder in ("getting-started", "guides", "operations", "reference") for page in (ROOT / "docs" / folder).glob("*.md")}
+    assert sorted(listed) == sorted(pages - {ROOT / "docs/operations/upgrade-from-older.md"})
+
+
+def test_the_readme_shows_the_broker_before_the_job_queue():
+    broker = (ROOT / "README.md").read_text().partition("## A job queue")[0]
+    names = (
+        "Raft",
+        "gRPC",
+        "kafka-python",
+        "aiokafka",
+        "/admin/cluster",
+        "/metrics",
+        "kill -9",
+        "chronik-server debug wal-dump",
+        "docker compose up",
+    )
+    assert [name for name in (*names, "make cluster", "make test") if name not in broker] == []
+
+
 @pytest.mark.parametrize("folder", ["adr", "formats", "operations"])
 def test_the_index_of_a_folder_lists_all_its_pages(folder):
     index = ROOT / "docs" / folder / "README.md"

@@ -82,7 +82,7 @@ class Scene:
 
     def rebalancing_group(self, topic: str, partitions: int) -> str:
         """A group whose members change. That of librdkafka has committed offset 0, so that it never looks up `auto.offset.reset`: a lookup that
-        was sent to a killed leader can rewind the partition after a rebalance (docs/getting-started/clients.md)."""
+        was sent to a killed leader can rewind the partition after a rebalance (docs/reference/client-issues.md)."""
         group = self.id("group")
         if self.library.name == "confluent-kafka":
             consumer = Consumer({"bootstrap.servers": self.bootstrap, "group.id": group, "enable.auto.commit": False, **QUIET})
@@ -134,7 +134,7 @@ class Scene:
         return self.library.reader(self.bootstrap, reading, journal.member(name))
 
     def writer(self, transactional_id: str) -> Writer:
-        """A new producer. One that gets stuck at its start, because the coordinator has just died, is replaced (docs/getting-started/clients.md)."""
+        """A new producer. One that gets stuck at its start, because the coordinator has just died, is replaced (docs/reference/client-issues.md)."""
         end = time.monotonic() + WAIT_SECONDS
         while True:
             try:
@@ -371,7 +371,7 @@ def wait_no_open_transaction(scene: Scene, topic: str, partitions: int) -> None:
 
     def reached() -> bool:
         for client in clients:
-            client.list_topics(topic, 5)  # librdkafka would keep metadata without a leader (docs/getting-started/clients.md)
+            client.list_topics(topic, 5)  # librdkafka would keep metadata without a leader (docs/reference/client-issues.md)
         places = [TopicPartition(topic, partition) for partition in range(partitions)]
         return all(len({client.get_watermark_offsets(place, 5)[1] for client in clients}) == 1 for place in places)
 

@@ -46,7 +46,7 @@ def seek_by_time(scene: Scene) -> None:
 def join(scene: Scene, journal: Journal, reader: Reader) -> None:
     """Read until each partition has a position.
 
-    librdkafka undoes a seek that is made while it looks up the first offset (docs/getting-started/clients.md).
+    librdkafka undoes a seek that is made while it looks up the first offset (docs/reference/client-issues.md).
     """
 
     def positioned() -> bool:

@@ -83,7 +83,7 @@ class KafkaPythonReader:
             **COMMON,
         )
         self.consumer.subscribe([reading.topic], listener=_Listener(member))
-        # Metadata that arrives later starts a second join, which can leave the library outside the group (docs/getting-started/clients.md).
+        # Metadata that arrives later starts a second join, which can leave the library outside the group (docs/reference/client-issues.md).
         patiently(self.consumer.topics)
 
     def _place(self, partition: int) -> TopicPartition:
