@@ -86,7 +86,8 @@ class Connection(asyncio.BufferedProtocol):
     - `_received_bytes`: bytes received so far. They show that a client is not stuck.
     - `held_bytes`: memory last reported to the budget.
     - `turn_ns`: time that its requests have taken in this turn of the event loop. `_used_until_ns`: end of the last one.
-    - `received_ns`: when the request that is being dispatched was received. `_split_ns`: the same for bytes that are split late, else 0.
+    - `received_ns`: when the request that is being dispatched was received; 0 if it did not have to wait.
+    - `_split_ns`: while bytes are split late, when they were received; else 0.
     - `dispatch`: handles complete frames; before a login, only its own. `session`: the login. `rights`: see `broker.serving.authorization`.
     """
 
@@ -334,9 +335,11 @@ class Connection(asyncio.BufferedProtocol):
             if self._listener.pressure.paused:
                 self.blocked |= blocked_by.PRESSURE
         self._received_frames += 1
-        self._waiting.append((frame, self._received_frames, self._split_ns or time.perf_counter_ns()))
+        self._waiting.append((frame, self._received_frames, self._split_ns))
         self.waiting_bytes += len(frame)
         self._dispatch_waiting()
+        if self._waiting and not self._split_ns:
+            self._waiting[-1] = (frame, self._received_frames, time.perf_counter_ns())  # only a frame that waits needs the time
 
     def _dispatch_waiting(self) -> None:
         """Pass the oldest frames to their handlers, until the connection is blocked."""

@@ -51,7 +51,7 @@ class ClientConnection(Protocol):
     via: ListenerConfig
     """The listener that it came through."""
     received_ns: int
-    """When the request that is being handled was received."""
+    """When the request that is being handled was received, 0 if it did not have to wait."""
     steady: Share
     administrative: Share
     session: Session | None
