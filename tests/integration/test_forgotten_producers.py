@@ -61,6 +61,9 @@ def own_client(cluster, topic):
     yield lambda values: [sender.send(value) for value in values]
 
 
+CLIENTS = [librdkafka, kafka_python, aiokafka, own_client]
+
+
 def let_expire(cluster, topic):
     with Wire(cluster.nodes[1].kafka) as wire:
         wait_until("the expiry of the producer", lambda: not wire.producers(topic))
@@ -74,9 +77,7 @@ def create_again(cluster, topic):
     return False
 
 
-@pytest.mark.parametrize("forget", [pytest.param(let_expire, marks=pytest.mark.slow), create_again])
-@pytest.mark.parametrize("client", [librdkafka, kafka_python, aiokafka, own_client])
-def test_a_forgotten_producer_stores_each_record_once_and_in_order(cluster, client, forget):
+def check_each_record_is_stored_once_and_in_order(cluster, client, forget):
     topic = make_topic(cluster, f"{client.__name__}-{forget.__name__}", replicas=1)
     before = [b"before %d" % number for number in range(3)]
     after = [b"after %d" % number for number in range(20)]
@@ -86,3 +87,14 @@ def test_a_forgotten_producer_stores_each_record_once_and_in_order(cluster, clie
         send(after)
     expected = before + after if keeps_records else after
     assert consume(cluster, topic, len(expected)) == expected
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_producer_goes_on_in_a_topic_that_was_created_again(cluster, client):
+    check_each_record_is_stored_once_and_in_order(cluster, client, create_again)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_producer_goes_on_after_it_has_expired(cluster, client):
+    check_each_record_is_stored_once_and_in_order(cluster, client, let_expire)
