@@ -35,6 +35,11 @@ EFFECTS = {
         event_remake_on_slow_disk event_restart_orderly joined_late move_accepted moved_and_killed refused_for_good removed_while_frozen
         snapshot_sent throttled
     """,
+    "pipelining": """
+        five_in_flight stalled_over_5_s stalled_over_60_s request_timed_out throttled_response acknowledged_by_conclusion leader_moved
+        coordinator_moved produce_NOT_ENOUGH_REPLICAS produce_NOT_LEADER_OR_FOLLOWER produce_KAFKA_STORAGE_ERROR produce_REQUEST_TIMED_OUT
+        produce_UNKNOWN_TOPIC_OR_PARTITION committed aborted died_in_transaction aborted_batch_skipped fenced_in_Produce fenced_in_EndTxn
+    """,
     "queues": """
         confirmed redelivered dead_letters ending_postponed ending_interrupted
     """,

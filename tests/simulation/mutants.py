@@ -21,6 +21,7 @@ from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
 from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
 from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
+from tests.simulation.pipelining.mutants import PIPELINING_MUTANTS
 from tests.simulation.queues.limit_mutants import LIMIT_MUTANTS
 from tests.simulation.queues.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS
 from tests.simulation.queues.thinning_mutants import THINNING_MUTANTS, TIERED_JOB_MUTANTS
@@ -38,6 +39,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "cleaning": CLEANING_MUTANTS,
     "markers": MARKER_MUTANTS,
     "cluster": NODE_MUTANTS,
+    "pipelining": PIPELINING_MUTANTS,
     "queues": QUEUE_MUTANTS,
     "order": ORDER_MUTANTS,
     "limits": LIMIT_MUTANTS,

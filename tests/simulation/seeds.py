@@ -15,6 +15,7 @@ SHORT_RUNS = {
     "cleaning": (1, {}),
     "markers": (5, {}),
     "cluster": (4, _FEW_EVENTS),
+    "pipelining": (4, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),
     "order": (4, _FEW_EVENTS),
     "limits": (1, _FEW_EVENTS),

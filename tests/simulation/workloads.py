@@ -20,6 +20,7 @@ from tests.simulation.consumers import Consuming
 from tests.simulation.coordinating import Coordinating
 from tests.simulation.garbage import rare_collections
 from tests.simulation.mirrors.workload import Mirroring
+from tests.simulation.pipelining.workload import Pipelining
 from tests.simulation.queues.cluster import QueueCluster
 from tests.simulation.queues.letters import LetterCluster
 from tests.simulation.queues.limits import LimitedCluster
@@ -57,6 +58,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "cleaning": partial(Cluster, clients=KeyValues),
     "markers": partial(Cluster, clients=PassingProducers),
     "cluster": WholeCluster,
+    "pipelining": Pipelining,
     "queues": QueueCluster,
     "order": OrderedCluster,
     "limits": LimitedCluster,

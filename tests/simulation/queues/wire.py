@@ -22,16 +22,22 @@ def _throw(error):
     raise error
 
 
+def use_virtual_time(process):
+    """Let the node measure its requests on the virtual clock. Returns its side for clients."""
+    side = process.node._clients
+    side.dispatcher._now_ns = now_ns = lambda: 1000 * process.cluster.scheduler.now_us
+    side.dispatcher.cpu = side.listener.cpu = CpuMeter(None)
+    for route in side.dispatcher._routes.values():
+        route.now_ns = now_ns
+    return side
+
+
 class Wire:
     """One connection with one request at a time. Its client sees a response at the moment at which the node writes it."""
 
     def __init__(self, process):
         self.process, self.clock = process, process.clock
-        side = process.node._clients
-        side.dispatcher._now_ns = now_ns = lambda: 1000 * process.cluster.scheduler.now_us
-        side.dispatcher.cpu = side.listener.cpu = CpuMeter(None)
-        for route in side.dispatcher._routes.values():
-            route.now_ns = now_ns
+        side = use_virtual_time(process)
         self.clock.run(lambda: setattr(self, "client", Client(side.listener, self.clock)))
         self.client.transport.write = self._received
         self.client.transport.writelines = lambda parts: self._received(b"".join(parts))
