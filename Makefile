@@ -193,7 +193,7 @@ containers: $(STAMP)
 	$(BIN)/python -m tests.containers.run $(TESTS)
 	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py
 
-SUITES := kafka_python java logins consumer_groups streams_groups queues celery_tests mirror registry admin_api applications django_apps sql
+SUITES := kafka_python java logins consumer_groups streams_groups queues celery_tests mirror mirror_maker registry admin_api applications django_apps sql
 SUITE ?= kafka_python
 
 # Clients, tools and test suites of other projects, selected by SUITE=name. They are downloaded when they are run. ONLY=flink selects a part of applications.
@@ -203,9 +203,10 @@ conformance: $(STAMP)
 
 ## Faults on real nodes
 
-# kill -9 and SIGSTOP on real nodes under load; prints anomalies and failover times. CYCLES=100
+# kill -9 and SIGSTOP on real nodes under load; prints anomalies and failover times. Then short-lived producers under stalls and refusals. CYCLES=100
 chaos: $(STAMP)
 	$(BIN)/python -m tests.chaos.run --cycles $(or $(CYCLES),100)
+	$(BIN)/python -m tests.chaos.short_lived --cycles $(or $(CYCLES),100)
 
 # Topics are recreated, partitions moved, disks replaced and real nodes killed, added and removed under load, then every record is checked. ROUNDS=200
 moves: $(STAMP)
