@@ -66,6 +66,8 @@ def _read_passwords(file: str) -> dict[str, str]:
                 warn(f"line {number} of {file}: the name of this user is {name!r}, with all that is before the =")
             if password != bare(password):
                 warn(f"line {number} of {file}: the quotes or blanks around the password are part of it")
+            if " #" in password.replace("\t", " "):
+                warn(f"line {number} of {file}: the # and all after it are part of the password; put a comment on a line of its own")
             passwords[name] = password
     if not passwords:
         raise usage(f"{file} has no users; write one NAME=PASSWORD on each line")

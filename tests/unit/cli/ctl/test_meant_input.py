@@ -58,13 +58,13 @@ def test_names_of_quotas(capsys, name, warned):
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
 def test_a_file_of_users_from_windows(tmp_path, capsys, encoding):
-    (tmp_path / "users").write_bytes("ann=pä=ss\r\n  # bob=x\r\n".encode(encoding))
-    assert user._read_passwords(str(tmp_path / "users")) == {"ann": "pä=ss"}
+    (tmp_path / "users").write_bytes("ann=pä=s#s\r\n  # bob=x\r\n".encode(encoding))
+    assert user._read_passwords(str(tmp_path / "users")) == {"ann": "pä=s#s"}
     assert capsys.readouterr().err == ""
 
 
-@pytest.mark.parametrize("line", ['ann="s3cret"', "ann=s3cret ", "export ann=s3cret", '"ann=s3cret"'])
-def test_quotes_and_blanks_in_a_file_of_users_are_named(tmp_path, capsys, line):
+@pytest.mark.parametrize("line", ['ann="s3cret"', "ann=s3cret ", "ann=x # s3cret", "ann=s3cret\t#old", "export ann=s3cret", '"ann=s3cret"'])
+def test_quotes_blanks_and_comments_in_a_file_of_users_are_named(tmp_path, capsys, line):
     (tmp_path / "users").write_text(line)
     assert user._read_passwords(str(tmp_path / "users")) == dict([line.split("=")])
     warning = capsys.readouterr().err.replace(str(tmp_path), "")
