@@ -95,8 +95,10 @@ def _of_values(array: pa.Array, omitted: Omitted) -> Pieces:
     texts = _bare_texts(array)
     if texts is not None:
         return ['"', _escaped(texts), '"']
-    if types.is_integer(kind) or types.is_boolean(kind) or types.is_decimal(kind):
+    if types.is_integer(kind) or types.is_boolean(kind):
         return [array.cast(TEXT)]
+    if types.is_decimal(kind):
+        return [_printed(array, f"the scale of {kind} is too large; convert the column to a decimal with a smaller one")]
     if types.is_floating(kind):
         return [_floats(array)]
     if types.is_struct(kind):
@@ -124,12 +126,20 @@ def _bare_texts(array: pa.Array) -> pa.Array | None:
             raise UnwritableError("a date is infinite, or outside the years 0 to 9999; cast the column to text")
         return _joined([pc.replace_substring(texts, " ", "T"), "Z" if is_zoned else ""], len(array))
     if types.is_time(kind):
-        return array.cast(TEXT)
+        return _printed(array, "a time of day is 24:00:00 or later, or negative; make these values null, or cast the column to text in SQL")
     if types.is_duration(kind):
         return _each(array.cast(pa.int64()), lambda count: f"{'-' * (count < 0)}PT{Decimal(abs(count)).scaleb(-_DIGITS[kind.unit]):f}S")
     if types.is_interval(kind):
         return _each(array, lambda one: f"P{one.months}M{one.days}DT{Decimal(one.nanoseconds).scaleb(-9):f}S")
     return _each(array, str) if isinstance(kind, pa.UuidType) else None
+
+
+def _printed(array: pa.Array, problem: str) -> pa.Array:
+    """Cast to text. Arrow gives a value that it cannot print a remark such as `<value out of range: -1>`, and no error."""
+    texts = array.cast(TEXT)
+    if pc.starts_with(texts, "<").true_count:
+        raise UnwritableError(problem)
+    return texts
 
 
 def _each(array: pa.Array, text_of: Callable[[Any], str]) -> pa.Array:

@@ -498,3 +498,18 @@ def test_what_pandas_would_hide_is_refused(tmp_path):
     for series in (frame["n"], polars.Series([1])):
         with pytest.raises(TypeError, match="to_frame"):
             input_of(series, None, (), False)
+
+
+@pytest.mark.parametrize("value", ["t", "[t]", "{'a': t}", "map {t: 1}", "t::time_ns"])
+def test_the_end_of_a_day_is_an_error_and_no_remark_of_arrow(load, value):
+    times = "(values (time '23:59:59.999999'), (time '24:00:00')) as times(t)"
+    with pytest.raises(SqlError, match=r"row 2, column v.*: a time of day is 24:00:00 or later.*cast the column to text"):
+        load.query(f"select {value} as v from {times}")
+    assert load.query(f"select t::text as v from {times}") == [{"v": "23:59:59.999999"}, {"v": "24:00:00"}]
+
+
+@pytest.mark.parametrize("name", ["v", "_key", "_value"])
+@pytest.mark.parametrize("array", [pa.array([-1], pa.time32("s")), pa.array([1], pa.decimal128(38, 0)).view(pa.decimal128(38, 50))])
+def test_a_value_that_arrow_cannot_print_is_an_error(load, name, array):
+    with pytest.raises(SqlError, match=f"row 1, column {name}: "):
+        load(pa.table({name: array, "_tombstone": [False]}))
