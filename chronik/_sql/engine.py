@@ -21,11 +21,11 @@ from chronik._sql.latest import completed
 from chronik._sql.link import PATIENCE_S, Link
 from chronik._sql.loading.pointer import check_writes_no_topic
 from chronik._sql.names import Mention, Name, defines, excluded_names, mentions, selects_whole_rows, split_statements, table_names
-from chronik._sql.numbers.fitting import Fitting
-from chronik._sql.numbers.plans import Planner
+from chronik._sql.numbers.fitting import Choice, Fitting
+from chronik._sql.numbers.plans import Planner, UnknownPlanError
 from chronik._sql.numbers.stand_ins import no_rows
 from chronik._sql.numbers.stored import StoredRows
-from chronik._sql.pitfalls import Pitfalls
+from chronik._sql.pitfalls import WHOLE_ROWS, Pitfalls, compares_whole_rows, may_pivot_whole_rows
 from chronik._sql.relation import adopt
 from chronik._sql.report import Misfits, Report
 from chronik._sql.shapes import Objects
@@ -56,6 +56,10 @@ _OWN_TABLES = """
 select table_name, concat_ws('.', table_catalog, table_schema, table_name) from information_schema.tables
 where table_catalog = current_database() and table_schema = current_schema()
 """
+_UNCHECKED = (
+    f"Chronik cannot read the plans of DuckDB {duckdb.__version__}, so it has not checked whether the query rounds numbers or compares whole rows. "
+    "Upgrade Chronik, or downgrade DuckDB"
+)
 _QUERY_ERRORS = (duckdb.ProgrammingError, duckdb.DataError, duckdb.NotSupportedError)
 
 
@@ -263,21 +267,33 @@ class Engine:
             self.connection.unregister(view)
         self._views.clear()
         tables = self._tables_of(views)
-        self._planner.remember(statement)
-        frames = {name: frame.no_rows for name, frame in self._frames.items()}
-        choice = Fitting(self._planner, statement, params, {**tables, **self._files}, frames).choose(self._report.note)
+        choice = self._check_plan(statement, params, tables)
+        self._planner.declared.add(statement)
         for name, frame in self._frames.items():
             self.connection.register(name, frame.rows)
         for name, rows in self._files.items():
             self.connection.register(name, rows.retyped(choice[name]) if name in choice else rows.rows)
         writes_json = _COPY_TO_JSON.match(statement) is not None
+        may_pivot = may_pivot_whole_rows(statement)
         for view, own in tables.items():
             table = own.retyped(choice[view]) if view in choice else own
-            pitfalls = Pitfalls(table, self._mentions, self._report.note, views[view].is_latest, writes_json)
+            pitfalls = Pitfalls(table, self._mentions, self._report.note, views[view].is_latest, writes_json, may_pivot)
             self._pitfalls.append(pitfalls)
             amend = partial(completed, table, self._report.note) if views[view].is_latest else None
             self.connection.register(view, Dataset(table, pitfalls.watch, amend))
             self._views.add(view)
+
+    def _check_plan(self, statement: str, params: object, tables: Mapping[str, Table]) -> Choice:
+        """Warn of a comparison of whole rows, and choose the types with which no number is rounded."""
+        frames = {name: frame.no_rows for name, frame in self._frames.items()}
+        fitting = Fitting(self._planner, statement, params, {**tables, **self._files}, frames)
+        try:
+            if tables and fitting.risks is not None and compares_whole_rows(fitting.risks.compared, statement, self._defined_mentions):
+                self._report.note(WHOLE_ROWS)
+            return fitting.choose(self._report.note)
+        except UnknownPlanError:
+            self._report.note(_UNCHECKED)
+            return {}
 
     def _tables_of(self, views: Mapping[str, _Use]) -> dict[str, Table]:
         """Without the topics that are refused or missing."""

@@ -1,12 +1,13 @@
 """Warns of columns that can give a query another answer than its text suggests: JSON used as text or number, and names that SQL confuses.
-It also warns where `copy` would round a number.
+It also warns where `copy` would round a number, and where offsets and times keep equal rows apart.
 
 It compares the names in a query with the columns that a scan reads. It changes no result, so a name that is misjudged costs only a warning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+import re
+from collections.abc import Callable, Collection, Iterator, Sequence
 from decimal import Decimal
 from typing import NamedTuple
 
@@ -17,11 +18,17 @@ from pyarrow import types
 
 from chronik._formats.text_types import ANY_NAME
 from chronik._sql.arrays import type_name
+from chronik._sql.columns import POSITION
 from chronik._sql.json_values import Literal, is_double, number_of
-from chronik._sql.names import Mention
+from chronik._sql.names import Mention, tokens
 from chronik._sql.table import Table
 from chronik._sql.texts import is_read_from_text
 from chronik._sql.types import JSON
+
+WHOLE_ROWS = (
+    "the query compares or groups whole rows, so the offsets and times of the records take part, and equal values do not match. "
+    "Name the fields, or read (select * exclude (_partition, _offset, _timestamp, _headers) from TOPIC)"
+)
 
 
 class Place(NamedTuple):
@@ -34,15 +41,24 @@ class Place(NamedTuple):
 class Pitfalls:
     """Those of one table in one query. `mentions` may grow until a scan begins.
 
-    `is_latest`: the table is read by `latest`. `writes_json`: the statement copies to a JSON file.
+    `is_latest`: the table is read by `latest`. `writes_json`: the statement copies to a JSON file. `may_pivot`: see `may_pivot_whole_rows`.
     """
 
-    def __init__(self, table: Table, mentions: Sequence[Mention], note: Callable[[str], None], is_latest: bool, writes_json: bool = False) -> None:
+    def __init__(
+        self,
+        table: Table,
+        mentions: Sequence[Mention],
+        note: Callable[[str], None],
+        is_latest: bool,
+        writes_json: bool = False,
+        may_pivot: bool = False,
+    ) -> None:
         self._table = table
         self._mentions = mentions
         self._note = note
         self._is_latest = is_latest
         self._writes_json = writes_json
+        self._may_pivot = may_pivot
 
     def watch(self, columns: Sequence[str]) -> Callable[[pa.RecordBatch], None]:
         """Begin a scan of `columns`. Returns the function that must see its batches."""
@@ -50,6 +66,8 @@ class Pitfalls:
         places = [place for name in columns for place in _places((name,), self._table.schema.field(name).type)]
         for text in self._confused_names(places):
             self._note(text)
+        if is_whole_row and "_offset" in columns and self._may_pivot:
+            self._note(WHOLE_ROWS)
         suspects = [place.path for place in places if place.type == JSON and self._may_be_misused(place.path, is_whole_row)]
         rewritten = [place.path for place in places if place.type == JSON and self._writes_json]
         keyless = 0
@@ -135,6 +153,19 @@ class Pitfalls:
         for path in sorted(paths):
             for text in {one.text for one in self._of(path[-1]) if one.is_quoted} - spellings:
                 yield f'SQL ignores case, so "{text}" reads the field {path[-1]} of {topic}. The sample has no field {text}'
+
+
+def compares_whole_rows(compared: Collection[str], statement: str, in_definitions: Sequence[Mention]) -> bool:
+    """Tell whether a record's place or time is among the `compared` columns without being named."""
+    named = {*re.findall(r"\w+", statement.lower()), *(one.text.lower() for one in in_definitions)}
+    keeps_records_apart = "_offset" in compared or "_timestamp" in compared
+    return keeps_records_apart and any(name in compared and name not in named for name in POSITION)
+
+
+def may_pivot_whole_rows(statement: str) -> bool:
+    """Judge a `pivot` by its words, since it may have no plan. Beside a join or a union, whole rows may be meant for the other side."""
+    words = {word for _, word in tokens(statement.encode())}
+    return bool(words & {b"pivot", b"pivot_wider"}) and not words & {b"join", b"union", b"_offset"}
 
 
 def _places(path: tuple[str, ...], kind: pa.DataType) -> Iterator[Place]:

@@ -60,11 +60,17 @@ class Fitting:
         self._params = params
         self._tables = tables
         self._others = others
+        self._own = {name: list(number_types(pa.struct(table.schema))) for name, table in tables.items()}
+
+    @cached_property
+    def risks(self) -> Risks | None:
+        """The risks with the tables' own types."""
+        return self._risks(self._own) if any(self._own.values()) else None
 
     def choose(self, note: Callable[[str], None]) -> Choice:
-        """Empty if the tables keep their types. `note` gets a rounding that no types prevent."""
-        own = {name: list(number_types(pa.struct(table.schema))) for name, table in self._tables.items()}
-        risks = self._risks(own) if any(own.values()) else None
+        """Empty if the tables keep their types. `note` gets a rounding that no types prevent. Raises UnknownPlanError."""
+        own = self._own
+        risks = self.risks
         if risks is None:
             return {}
         cuts_long_numbers = self._cuts_long_numbers(own, risks)
@@ -98,7 +104,7 @@ class Fitting:
             for name, numbers in self._numbers.items()
         }
         without = None if as_doubles == choice else self._risks(as_doubles)
-        return without is not None and without.doubles != risks.doubles
+        return without is not None and bool(risks.doubles - without.doubles)
 
     @cached_property
     def _numbers(self) -> dict[str, list[_Number]]:

@@ -2,12 +2,14 @@
 
 DuckDB gives two decimals a common type with the whole digits of the larger. If that needs more than 38 digits, it drops some after the point.
 Beside a double, any number becomes a double. It serializes no plan that reads Arrow, so the plan is made for empty views of the same types.
+DuckDB documents the function that serializes a plan, but not its fields. So a known statement shows whether they are still understood.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -15,6 +17,7 @@ from typing import Any, NamedTuple
 import duckdb
 import pyarrow as pa
 
+from chronik._sql.numbers.casts import Declared
 from chronik._sql.numbers.stand_ins import no_rows
 from chronik._sql.types import DIGITS_MAX, SHORT_DIGITS_MAX
 
@@ -25,13 +28,23 @@ _CHOOSING = re.compile(
     r"LOGICAL_(PROJECTION|EXPRESSION_GET)|OPERATOR_COALESCE|CASE_EXPR|WINDOW_(LAG|LEAD)|least|greatest|(list|array|unpivot|map)_\w+"
 )
 """The operators and functions that pass the values of several arguments on."""
-_WRITTEN_DECIMAL = re.compile(r"\b(?:decimal|numeric)\s*\(\s*(\d+)\s*(?:,\s*(\d+)\s*)?\)", re.IGNORECASE)
-_WRITTEN_DOUBLE = re.compile(r"(::|\bas)\s*(double|float8)\b", re.IGNORECASE)
-_PLAN = "select json_serialize_plan(?, skip_null := true, skip_empty := true)"
+_COMPARED = ("distinct_targets", "groups", "conditions")
+"""The fields of an operator with the values by which it matches rows."""
+_PLAN = "select json_serialize_plan(?, skip_default := true)"
+_KNOWN = """
+select distinct greatest(id, size) as most, coalesce(rate, price) * rate as product
+from (values (1::bigint, 1e0, 1::decimal(38, 30), 1::decimal(38, 2))) as known(id, size, rate, price)
+"""
+_MISREAD = (LookupError, TypeError, AttributeError, ValueError)
+"""The errors from a plan of another shape."""
 
 Node = dict[str, Any]
 Tables = Mapping[str, pa.Schema | str]
 """By name, the columns of each table, or a query that has them and no rows."""
+
+
+class UnknownPlanError(Exception):
+    """DuckDB's plans have a form that this module does not understand."""
 
 
 class Rounding(NamedTuple):
@@ -43,15 +56,17 @@ class Rounding(NamedTuple):
 
 @dataclass(slots=True)
 class Risks:
-    """What the plan of one statement does to numbers, without the casts that the user has written."""
+    """What the plan of one statement does to numbers and rows, without the casts that the user has written."""
 
     roundings: list[Rounding] = field(default_factory=list)
-    doubles: int = 0
-    """The places where an integer or a decimal is passed on as a double."""
+    doubles: Counter[tuple[int, str]] = field(default_factory=Counter)
+    """The places where an integer or a decimal is passed on as a double, by position and name."""
     overflows: int = 0
     """The sums and products whose type has little room."""
     scale_max: int = 0
     """The most digits after the point that the type of an expression has."""
+    compared: set[str] = field(default_factory=set)
+    """The names of the columns by which rows are grouped, joined or told apart."""
 
     @property
     def exact_scale(self) -> int:
@@ -64,17 +79,28 @@ class Planner:
 
     def __init__(self, connection: duckdb.DuckDBPyConnection) -> None:
         self.connection = connection
-        self._written = {(SHORT_DIGITS_MAX, 3)}
-        """The digits and scale of each decimal type that a statement has named, also in a view or macro. The first is that of a plain DECIMAL."""
-        self._wants_doubles = False
+        self.declared = Declared()
+        self._understands_plans = self._reads_known_plan()
 
-    def remember(self, statement: str) -> None:
-        """Note the casts that the user has written in the next statement."""
-        self._wants_doubles = _WRITTEN_DOUBLE.search(statement) is not None
-        self._written.update((int(digits), int(scale or 0)) for digits, scale in _WRITTEN_DECIMAL.findall(statement))
+    def _reads_known_plan(self) -> bool:
+        try:
+            risks = self._read(_KNOWN, {})
+        except _MISREAD:
+            return False
+        if risks is None or risks.doubles.total() != 1:
+            return False
+        return risks == Risks([Rounding(30, 2)], risks.doubles, overflows=1, scale_max=32, compared={"most", "product"})
 
     def risks(self, statement: str, tables: Tables) -> Risks | None:
-        """None if the statement has a mistake, or if DuckDB cannot serialize its plan. It unregisters the tables."""
+        """Read a plan. None if the statement has a mistake, or no serialized plan. It unregisters the tables. Raises UnknownPlanError."""
+        if not self._understands_plans:
+            raise UnknownPlanError
+        try:
+            return self._read(statement, tables)
+        except _MISREAD as error:
+            raise UnknownPlanError from error
+
+    def _read(self, statement: str, tables: Tables) -> Risks | None:
         try:
             plan = json.loads(self._plan(statement, tables))
         except (duckdb.Error, RecursionError):
@@ -83,12 +109,11 @@ class Planner:
             return None
         risks = Risks()
         for parent, node in _nodes(plan):
+            risks.compared.update(one.get("alias", "") for _, one in _nodes(_compared(node)))
             if isinstance(node.get("return_type"), dict):
                 risks.scale_max = max(risks.scale_max, _scale(node["return_type"]))
             if node["type"] == "OPERATOR_CAST":
-                is_literal = node["children"][0]["type"] == "VALUE_CONSTANT"
-                counts_doubles = _CHOOSING.fullmatch(parent) is not None and not is_literal and not self._wants_doubles
-                self._add_cast(node, risks, counts_doubles)
+                self._add_cast(node, parent, statement, risks)
             elif _name(node) in _ARITHMETIC:
                 risks.overflows += _lacks_room(node["return_type"])
         return risks
@@ -103,18 +128,32 @@ class Planner:
             for name in tables:
                 self.connection.unregister(name)
 
-    def _add_cast(self, cast: Node, risks: Risks, counts_doubles: bool) -> None:
+    def _add_cast(self, cast: Node, parent: str, statement: str, risks: Risks) -> None:
+        is_literal = cast["children"][0]["type"] == "VALUE_CONSTANT"
+        counts_doubles = _CHOOSING.fullmatch(parent) is not None and not is_literal
+        position = cast.get("query_location", -1)
         for source, target in _pairs(cast["arguments"][0], cast["return_type"]):
             if target["id"] == "DOUBLE":
-                risks.doubles += counts_doubles and source["id"] in ("DECIMAL", "BIGINT", "UBIGINT", "HUGEINT")
+                is_exact = source["id"] in ("DECIMAL", "BIGINT", "UBIGINT", "HUGEINT")
+                if counts_doubles and is_exact and not self.declared.asks_for_double(statement, position):
+                    risks.doubles[position, cast.get("alias", "")] += 1
             elif source["id"] == target["id"] == "DECIMAL":
                 _, scale = _digits(source)
                 digits, kept = _digits(target)
-                if kept < scale and (digits, kept) not in self._written:
+                if kept < scale and not self.declared.asks_for_decimal(statement, position, digits, kept):
                     risks.roundings.append(Rounding(scale, kept))
 
 
-def _nodes(plan: Node) -> Iterator[tuple[str, Node]]:
+def _compared(node: Node) -> list[Any]:
+    """Return the expressions by which an operator matches rows."""
+    if node["type"] not in ("LOGICAL_EXCEPT", "LOGICAL_INTERSECT"):
+        return [node.get(name) for name in _COMPARED]
+    while node["type"] != "LOGICAL_PROJECTION" and node.get("children"):
+        node = node["children"][-1]
+    return [node.get("expressions")]
+
+
+def _nodes(plan: Node | list[Any]) -> Iterator[tuple[str, Node]]:
     """Yield the operators and expressions, each with the name of the one that contains it."""
     waiting: list[tuple[str, Any]] = [("", plan)]
     while waiting:

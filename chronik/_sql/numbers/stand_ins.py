@@ -14,6 +14,7 @@ import duckdb
 from chronik._sql.errors import SqlError
 from chronik._sql.loading.file_names import file_names, value_of
 from chronik._sql.names import tokens
+from chronik._sql.numbers.casts import casting_texts
 
 _PARAMETER = re.compile(rb"\?(\d*)|\$(\w++)(?!\$)")
 _MAY_READ_FILES = "current_setting('enable_external_access')"
@@ -28,7 +29,7 @@ Replacement = tuple[int, int, str]
 
 def with_stand_ins(connection: duckdb.DuckDBPyConnection, statement: str, params: object, tables: Collection[str]) -> str:
     """`tables`: names that are no files. It stops at a mistake, which the statement itself will report."""
-    data = statement.encode()
+    data = casting_texts(statement.encode())
     with suppress(duckdb.Error, LookupError, SqlError):
         data = _replaced(data, list(_parameters(data, params)))
         if value_of(connection, _MAY_READ_FILES):

@@ -11,6 +11,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from chronik._sql import api
+from chronik._sql.numbers.fitting import Fitting
+from chronik._sql.numbers.plans import Planner
 from chronik._sql.window import Window
 from tests.examples import examples
 from tests.memory_source import MemorySource
@@ -194,3 +196,92 @@ def test_a_frame_keeps_its_digits_beside_a_topic(source):
 def test_the_union_of_two_results_keeps_all_digits(source):
     short, long = (api.run(source, f"select price from {topic}", None, Window()) for topic in ("short", "long"))
     assert short.union(long).fetchall() == [(Decimal("1.5"),), (THIRD,)]
+
+
+@pytest.fixture
+def ledgers(source):
+    source.produce("new", b'{"ref": 9007199254740993, "n": 3, "rate": 0.123456789012345678901, "rates": [0.123456789012345678901]}')
+    source.produce("old", b'{"ref": 1.5, "n": 2.5, "price": 19.99}')
+    return source
+
+
+@pytest.mark.parametrize("cast", ["n::double", "cast(n as double)", "try_cast((select n as m) as float8)"])
+def test_a_cast_of_another_column_does_not_hide_a_long_id(ledgers, cast):
+    rows = ledgers.rows(f"select ref, {cast} from new union all select ref, n from old")
+    assert (rows, ledgers.warnings) == ([(9007199254740993, 3.0), (1.5, 2.5)], [])
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select rate from new union all select sum(price::decimal(38, 2)) from old",
+        "select rate::decimal(38, 21) from new union all select price::decimal(38, 2) from old",
+        "select coalesce(rate, cast(rate as decimal(38, 2))) from new",
+        "select 1::decimal(38, 2); select rate from new union all select sum(1.25)",
+        "create table t (p decimal(38, 2)); select rate from new union all from t",
+        "create view v as select price::decimal(38, 2) from old; select rate from new union all from v",
+        "create macro cents(x) as x::decimal(38, 2); select rate from new union all select cents(price) from old",
+    ],
+)
+def test_a_cast_of_another_value_does_not_hide_a_rounding(ledgers, query):
+    ledgers.rows(query)
+    assert "with 21 and 2 digits after the point" in ledgers.warnings[0]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select ref::double, rate::double from new union all select ref, price from old",
+        "select 'äöü', coalesce(cast(ref as double precision), 0.5), rate :: numeric(38, 2) from new",
+        "select rate::decimal(38, 2) as r, r, r + 1 from new order by r",
+        "select cast(rate as dec(38, 2)), count(*) from new group by rate::decimal(38, 2)",
+        "select list_transform(rates, lambda x: x::decimal(38, 2)), rates::decimal(38, 2)[], rates::double[] from new",
+        "select columns('^r(ef|ate)$')::double, {'a': rate}::struct(a decimal(38, 1)), rate::decimal from new limit 1::int",
+        "select * replace (rate::decimal(38, 2)::double as rate) from new",
+        "create type money as decimal(38, 2); select rate::money from new",
+        "create view v as select rate::decimal(38, 2), cast(ref as double) from new; from v",
+        "create view v as select list_transform(rates, lambda x: x::decimal(9, 2)) from new; from v",
+        "create macro cents(x) as x::decimal(38, 2); create macro more(x) as cents(x) + 1; select cents(rate), rate.cents(), more(rate) from new",
+        "create macro cents(x) as x::decimal(38, 2); create view v as select cents(rate), rate.cents() from new; from v",
+        "select ref, n::double from new union all select n, n from new",
+        "create macro rough(x) as x::double; select rough(ref) from new",
+        "create table t (a decimal(38, 2), b decimal(9, 2)); insert into t select rate, rate from new; update t set a = rate from new; from t",
+    ],
+)
+def test_a_written_cast_keeps_the_types_and_gives_no_warning(ledgers, query, monkeypatch):
+    found = []
+    choose = Fitting.choose
+
+    def watched(fitting, note):
+        found.append((fitting.risks is not None, choose(fitting, note)))
+        return found[-1][1]
+
+    monkeypatch.setattr(Fitting, "choose", watched)
+    ledgers.rows(query)
+    assert ledgers.warnings == []
+    assert (True, {}) in found
+    assert not any(choice for _, choice in found)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ('"qname"', '"name"'),
+        ('"path"', '"parts"'),
+        ('"arguments":', '"arguments":1,"types":'),
+        ('"return_type"', '"type_of_result"'),
+        ('"type_info"', '"details"'),
+        ('"scale"', '"places"'),
+        ('"alias"', '"label"'),
+        ('"error":false', '"error":true'),
+        ("OPERATOR_CAST", "CAST"),
+        ("expression_class", "class"),
+        ('"child_type":', '"child_type":1,"item":'),
+        ("{", "<"),
+    ],
+)
+def test_a_plan_of_another_shape_gives_a_warning_and_the_rows(ledgers, monkeypatch, old, new):
+    plan = Planner._plan
+    monkeypatch.setattr(Planner, "_plan", lambda *arguments: plan(*arguments).replace(old, new))
+    assert ledgers.rows("select n + 1, len([rate]) from new") == [(4, 1)]
+    assert "cannot read the plans of DuckDB" in ledgers.warnings[0]
