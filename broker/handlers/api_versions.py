@@ -45,6 +45,7 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
         request.connection.software = body.client_software_name[:SOFTWARE_CHARACTERS_MAX], body.client_software_version[:SOFTWARE_CHARACTERS_MAX]
     if body.any_order:
         request.connection.any_order = True
+    services.broker.shares.sessions.note_request(request.connection)  # an idle worker probes with this API
     levels = finalized_levels(services.broker.image)
     hidden = set(() if services.broker.image.client_metrics else TELEMETRY_KEYS)
     if not (levels["group.version"] and is_enabled(services, "consumer")):

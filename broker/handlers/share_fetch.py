@@ -2,7 +2,7 @@
 
 v2 exact record limit (KIP-1206), renewal of locks (KIP-1222). Records are locked in the turn in which the response is sent, so a request that waits
 holds none. `batch_size` is ignored: locks are divided wherever acknowledgements need it. With our own field `idle_wait_ms`, a request whose queues
-have no unfinished job waits so much longer, or until the next request of its session.
+have no unfinished job waits so much longer, or until the next request of its session. It gets no job if its client has stopped probing.
 """
 
 from __future__ import annotations
@@ -189,7 +189,8 @@ class _PendingFetch:
     def _wake(self, partition_id: GroupId) -> None:
         if self._is_idle:
             self._stop_idling()
-            if not self._may_read_group():
+            is_silent = self._share.shares.sessions.is_silent(self._share.request.connection)
+            if is_silent or not self._may_read_group():
                 self._expire()
         if not self._expired:
             self._due[partition_id] = None

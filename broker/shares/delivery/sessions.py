@@ -16,6 +16,8 @@ from wal.entry import GroupId
 WATCH_MS = 250
 RECONNECT_MS = 1_000
 """A worker that prefetches keeps its locks for this long after its connection has ended."""
+SILENT_MS = 1_000
+"""A worker whose fetch is idle probes its connection more often than this."""
 PARTITIONS_MAX = 100_000
 """All sessions of a node may have so many partitions together."""
 IN_TURN_EVERY_MS = 1_000
@@ -84,6 +86,8 @@ class Sessions:
         self._sessions: dict[tuple[str, str], Session] = {}
         self._partition_count = 0
         self._watching = False
+        self._heard_ms: dict[ClientConnection, int] = {}
+        """The time of the last request on each connection that has had one lately."""
         self.allows_idle_waits = True
 
     def __len__(self) -> int:
@@ -94,6 +98,15 @@ class Sessions:
         self.allows_idle_waits = False
         for session in self._sessions.values():
             session.note_change()
+
+    def note_request(self, connection: ClientConnection) -> None:
+        """Note a sign of life, which counts for all sessions of the connection."""
+        if self._sessions and connection.any_order:
+            self._heard_ms[connection] = self._context.clock.now_ms()
+
+    def is_silent(self, connection: ClientConnection) -> bool:
+        heard_ms = self._heard_ms.get(connection)
+        return heard_ms is None or self._context.clock.now_ms() - heard_ms > SILENT_MS
 
     def open(self, group: str, member: str, connection: ClientConnection) -> Session:
         """Open a session. On the same connection, or for a worker that prefetches, it keeps the locks of the one that it replaces. Raises
@@ -122,6 +135,7 @@ class Sessions:
             raise KafkaError(ErrorCode.INVALID_SHARE_SESSION_EPOCH, f"The share session expects epoch {session.epoch}; open a new one.")
         session.epoch = session.epoch % EPOCH_MAX + 1
         session.note_change()
+        self.note_request(connection)
         if session.connection.closed:
             session.connection = connection
             session.away_ms = 0
@@ -156,6 +170,7 @@ class Sessions:
     def _end_disconnected(self) -> None:
         self._watching = False
         self._watch()
+        self._heard_ms = {one: at_ms for one, at_ms in self._heard_ms.items() if self._sessions and not self.is_silent(one)}
         for session in [one for one in self._sessions.values() if one.connection.closed]:
             if session.prefetches and session.away_ms < RECONNECT_MS:
                 session.away_ms += WATCH_MS

@@ -2,7 +2,10 @@
 
 import pytest
 
+from broker.shares.delivery.sessions import SILENT_MS
 from chronik._jobs.settings import PAUSED_TOPICS
+from chronik._kafka.client.sharing.channels import PROBE_S
+from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest
 from chronik._kafka.sharing import PREFETCH
 from tests.simulation.queues.wire import Wire, acknowledge_request, acquired
 from tests.unit.shares.bench import Bench
@@ -18,7 +21,14 @@ class Scene:
         self.bench = Bench()
         self.member = self.bench.join()
         self.member.fetch()
+        self.probe()
         self.responses = []
+
+    def probe(self):
+        wire = self.member.wire
+        fetch = wire.expected
+        self.bench.call(ApiVersionsRequest(client_software_name="test", client_software_version="1", any_order=True), wire)
+        wire.expected = fetch
 
     def fetch(self):
         self.responses.clear()
@@ -47,8 +57,19 @@ def test_an_empty_queue_keeps_the_fetch_for_both_waits(scene):
 
 def test_a_new_record_is_in_the_response_at_once(scene):
     assert scene.offsets_after(5_000) is None
+    scene.probe()
+    scene.bench.wait(round(1000 * PROBE_S))
     scene.bench.produce()
     assert scene.offsets_after(50) == [0]
+
+
+def test_a_member_that_has_stopped_probing_leaves_the_record_to_another(scene):
+    scene.bench.wait(5_000)
+    scene.probe()
+    scene.bench.wait(SILENT_MS + 50)
+    scene.bench.produce()
+    assert scene.offsets_after(50) == []
+    assert scene.bench.join("b").fetch() == {0: 1}
 
 
 @pytest.mark.parametrize("after_ms", [100, 5_000])
