@@ -57,8 +57,14 @@ class Verdict(IntEnum):
         return self >= Verdict.RENEW
 
 
+NO_TIMEOUT = -1
+
+
 class CallRules(NamedTuple):
-    """What a member says about its work. `are_counted`: it counts calls, not deliveries. `timeout_ms`: it ends a call after this time, unless 0."""
+    """What a member says about its work. `are_counted`: it counts calls, not deliveries.
+
+    `timeout_ms`: a call may take so long, also without a renewal. It is `NO_TIMEOUT` if a call may take any time, and 0 if the member does not say.
+    """
 
     are_counted: bool = False
     timeout_ms: int = 0

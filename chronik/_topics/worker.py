@@ -29,7 +29,7 @@ from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.retries import Backoff, is_retriable
 from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import Job
-from chronik._kafka.sharing import Ending, Verdict
+from chronik._kafka.sharing import NO_TIMEOUT, Ending, Verdict
 from chronik._topics import tracing
 from chronik._topics.calling import Caller
 from chronik._topics.calls import TIMED_OUT_STATES, Call, CallEvent, Calls
@@ -222,7 +222,7 @@ class Worker:
         self.consumer = consumer
         self.errors = consumer.errors
         self._fit_prefetch(consumer)
-        consumer.count_calls(handler.last_attempt, round(1000 * (handler.timeout_s or 0)))
+        consumer.count_calls(handler.last_attempt, NO_TIMEOUT if handler.timeout_s is None else round(1000 * handler.timeout_s))
         consumer.let_accepts_wait()
         consumer.subscribe([handler.topic])
 

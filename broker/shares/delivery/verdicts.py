@@ -38,6 +38,8 @@ def reclaim(queue: Queue, member: str, acknowledgements: Sequence[Acknowledgemen
     reclaimed: list[Run] = []
     now_ms = context.clock.now_ms()
     for one in missing:
+        if calls.are_counted and one.verdict == Verdict.ACCEPT and not one.reason:
+            ledger.note_return(one.first, one.stop)
         reclaimed += ledger.reclaim(member, one.first, one.stop, now_ms + settings.lock_ms, now_ms, context.wall_time_ms(), calls.are_counted)
     queue.scheduler.notice_locks(reclaimed)
     queue.arm_timer()
@@ -61,7 +63,7 @@ def acknowledge(queue: Queue, member: str, acknowledgements: Sequence[Acknowledg
         else:
             verdicts.append(one._replace(verdict=Verdict.REJECT) if settings.keeps_failed and one.is_failure else one)
     try:
-        queue.ledger.acknowledge(member, verdicts, settings, context.clock.now_ms(), context.wall_time_ms())
+        queue.ledger.acknowledge(member, verdicts, settings, context.clock.now_ms(), context.wall_time_ms(), queue.call_timeout_ms)
     except KafkaError as error:
         _check_not_cancelled(queue, verdicts)
         _maybe_report_late(queue, error)

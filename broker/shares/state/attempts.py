@@ -12,7 +12,10 @@ from typing import NamedTuple
 from broker.partition.runs import Run
 from broker.shares.base.settings import ShareSettings
 from broker.shares.state.acknowledgements import Acknowledgement
-from chronik._kafka.sharing import FAILURES_MAX, NO_DELAY, Ending, Verdict
+from chronik._kafka.sharing import FAILURES_MAX, NO_DELAY, NO_TIMEOUT, Ending, Verdict
+
+UNTIMED_MS = 600_000
+"""A call without a timeout keeps a lock that counts for so long without a renewal."""
 
 
 class Cause(IntEnum):
@@ -33,6 +36,8 @@ class Lock(NamedTuple):
     """Its member counts calls, not deliveries."""
     since_ms: int
     """The member has got the jobs at this time."""
+    is_done: bool = False
+    """An earlier holder has accepted the jobs too late. They are finished when this lock ends, so that no successor overlaps its call."""
 
 
 class LockOutcome(NamedTuple):
@@ -51,6 +56,16 @@ def new_lock(run: Run, until_ms: int, prefetches: bool, counts_calls: bool, now_
     """
     counts = not counts_calls and (not prefetches or run.deliveries == 0)
     return Lock(run.first, until_ms, counts, counts_calls, now_ms)
+
+
+def renewed(lock: Lock, begins: bool, now_ms: int, lock_ms: int, call_timeout_ms: int) -> Lock:
+    """Return the lock after a renewal. If its loss would cost an attempt, it outlasts the timeout: a call that holds the GIL cannot renew."""
+    counts = lock.counts or begins
+    from_ms = now_ms
+    if counts and lock.counts_calls:
+        call_ms = UNTIMED_MS if call_timeout_ms == NO_TIMEOUT else call_timeout_ms
+        from_ms = max(now_ms, lock.since_ms + call_ms)
+    return Lock(lock.first, from_ms + lock_ms, counts, lock.counts_calls, lock.since_ms, lock.is_done)
 
 
 def after_verdict(run: Run, lock: Lock, answer: Acknowledgement, settings: ShareSettings) -> LockOutcome:

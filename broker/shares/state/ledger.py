@@ -22,12 +22,12 @@ from broker.partition.runs import NEVER, Run
 from broker.partition.shares import Change, Progress
 from broker.shares.base.settings import ShareSettings
 from broker.shares.state.acknowledgements import EVENTS, Acknowledgement
-from broker.shares.state.attempts import Cause, Lock, LockOutcome, after_loss, after_verdict, new_lock
+from broker.shares.state.attempts import Cause, Lock, LockOutcome, after_loss, after_verdict, new_lock, renewed
 from broker.shares.state.failure_tally import FailureTally
 from broker.shares.state.letter_history import LetterHistory
 from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import Verdict
+from chronik._kafka.sharing import Ending, Verdict
 
 RUNS_PER_STEP = 500
 """So many waiting runs become ready, or are forgotten, in one turn of the event loop."""
@@ -202,6 +202,16 @@ class Ledger:
             self._lock(member, run, new_lock(run, until_ms, prefetches=True, counts_calls=counts_calls, now_ms=now_ms))
         return runs
 
+    def note_return(self, first: int, stop: int) -> None:
+        """Keep these jobs from a further delivery, because a call has returned after its lock was lost. `reclaim` must follow."""
+        for run in self.waiting.between(first, stop):
+            if not run.cause and run.ending >= Ending.INTERRUPTED:
+                self.wake(run, range(max(run.first, first), min(run.stop, stop)))
+        for locks in self.locks.values():
+            for place in range(self._cut(locks, first), self._cut(locks, stop)):
+                if self.runs[locks[place].first].ending >= Ending.INTERRUPTED:
+                    locks[place] = locks[place]._replace(is_done=True)
+
     def _take_ready(self, first: int, stop: int) -> list[Run]:
         """Return those of these records that are ready. The caller locks or finishes them."""
         self._ready.sort()  # it is still a heap
@@ -219,7 +229,9 @@ class Ledger:
 
     # The end of a lock
 
-    def acknowledge(self, member: str, acknowledgements: Sequence[Acknowledgement], settings: ShareSettings, now_ms: int, wall_ms: int) -> None:
+    def acknowledge(
+        self, member: str, acknowledgements: Sequence[Acknowledgement], settings: ShareSettings, now_ms: int, wall_ms: int, call_timeout_ms: int = 0
+    ) -> None:
         """Apply all verdicts or none. Raises KafkaError unless `member` holds each job."""
         locks = self.locks.get(member, [])
         for first, stop, verdict, *_ in acknowledgements:
@@ -234,8 +246,7 @@ class Ledger:
             span = slice(self._cut(locks, first), self._cut(locks, stop))
             if verdict.keeps_lock:
                 begins = verdict == Verdict.BEGIN
-                until_ms = now_ms + settings.lock_ms
-                locks[span] = [Lock(lock.first, until_ms, lock.counts or begins, lock.counts_calls, lock.since_ms) for lock in locks[span]]
+                locks[span] = [renewed(lock, begins, now_ms, settings.lock_ms, call_timeout_ms) for lock in locks[span]]
             else:
                 is_finished = verdict in (Verdict.ACCEPT, Verdict.GAP)
                 reason = answer.reason if settings.stores_endings else ""
@@ -288,7 +299,9 @@ class Ledger:
         run = self.runs[lock.first]
         self.locked_records -= run.stop - run.first
         self.unlocks += 1
-        if outcome is None:
+        if outcome is None or lock.is_done:
+            if outcome is not None:
+                self.totals.done += run.stop - run.first
             self._finish(run.first)
             return
         deliveries, delay_ms, cause, ending = outcome

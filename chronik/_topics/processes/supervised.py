@@ -60,7 +60,7 @@ class Supervised:
         self._has_started = True
         for worker in self._workers:
             assert worker.consumer is not None
-            worker.consumer.suspect_all_interrupted()
+            worker.consumer.repeat_crashes()
         self.report()
 
     def maybe_retire(self) -> None:

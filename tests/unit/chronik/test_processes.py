@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from chronik._kafka.client.sharing.holdings import WEAK_SUSPECT_S, Holdings, Job, TopicIdPartition
+from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Ending
 from chronik._topics.processes import keeper, totals
@@ -89,20 +89,15 @@ def test_metrics_are_combined_by_their_meaning():
     assert totals.combined([lines(2, 0.5, 1), totals.without_up(lines(3, 7.5, 0))]) == lines(5, 7.5, 1)
 
 
-@pytest.mark.parametrize(("ending", "holds_up_for_ever"), [(Ending.INTERRUPTED, False), (Ending.CRASHED, True)])
-def test_interrupted_jobs_take_turns_but_a_long_one_lets_the_next_begin(ending, holds_up_for_ever):
+@pytest.mark.parametrize(("ending", "at_once"), [(Ending.INTERRUPTED, 5), (Ending.CRASHED, 1)])
+@pytest.mark.parametrize("attempts", [1, 10])
+def test_jobs_take_turns_only_after_a_second_crash(ending, at_once, attempts):
     holdings = Holdings()
     holdings.prefetch = 10
-    holdings.suspects_all_interrupted = True
+    holdings.suspect_delivery = attempts
+    holdings.repeats_crashes = True
     holdings.subscribe(frozenset({"jobs"}), 0)
-
-    def arrive(offset, now_s):
+    for offset in range(5):
         record = Record(offset=offset, timestamp=0, key=None, value=b"", headers=[])
-        holdings.add(Job(TopicIdPartition("jobs", b"", 0), record, 1, now_s, ending=ending), now_s)
-
-    arrive(0, 0)
-    assert holdings.take() is not None
-    arrive(1, WEAK_SUSPECT_S - 1)
-    assert holdings.take() is None
-    holdings.renew(WEAK_SUSPECT_S)
-    assert (holdings.take() is None) == holds_up_for_ever
+        holdings.add(Job(TopicIdPartition("jobs", b"", 0), record, 1, 0, ending=ending), 0)
+    assert len(list(iter(holdings.take, None))) == at_once

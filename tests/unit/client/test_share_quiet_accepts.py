@@ -125,3 +125,17 @@ def test_each_verdict_leaves_once_and_within_its_time(scene, seed):
         assert overdue <= set(reported) <= deadlines_s.keys()
         assert len(reported) == len(set(reported))
     assert len(deadlines_s) > 10
+
+
+@pytest.mark.parametrize("has_come_back", [False, True])
+def test_a_call_that_returns_after_the_loss_of_its_lock_is_accepted(scene, has_come_back):
+    job = scene.deliver()
+    scene.holdings.lose(job)
+    if has_come_back:
+        scene.respond(0.001, jobs=1, first=job.record.offset)
+        scene.step()
+    scene.settle(job)
+    scene.step()
+    scene.wait(QUIET_GATHER_S)
+    assert scene.reported()[-1] == [job.record.offset]
+    assert scene.holdings.take() is None

@@ -87,13 +87,10 @@ class ShareConsumer:
         with self._lock:
             self._holdings.lets_accepts_wait = True
 
-    def suspect_all_interrupted(self) -> None:
-        """Take turns with all jobs whose member was lost, and not only with those that are close to their last attempt.
-
-        A job that has crashed in its turn then repeats that attempt, and the owner must run it alone.
-        """
+    def repeat_crashes(self) -> None:
+        """Let a job that has crashed repeat that attempt. The owner must run it alone."""
         with self._lock:
-            self._holdings.suspects_all_interrupted = True
+            self._holdings.repeats_crashes = True
 
     def report_losses(self) -> None:
         """Keep the lost jobs for `take_lost`, and call `on_jobs` for them."""

@@ -22,8 +22,6 @@ SURPLUS_S = 2.0
 SUSPECT_DELIVERY = 4
 """Where the leader counts deliveries, records are suspects from this one on."""
 SUSPECTS_MAX = 200
-WEAK_SUSPECT_S = 10.0
-"""A job that is a suspect only because it was interrupted holds up the other suspects for this time."""
 SUSPECT_DELAY_MS = 2_000
 """Further suspects, and those that have waited too long, go back for this time. So they leave the group's locks to other records."""
 
@@ -94,11 +92,12 @@ class Holdings:
         self.close_at_s: float | None = None
         self.calls = CallRules()
         self.suspect_delivery = SUSPECT_DELIVERY
-        self.suspects_all_interrupted = False
+        self.repeats_crashes = False
+        """A job that has crashed repeats that attempt, so an interrupted one has nothing to lose."""
         self.lost: deque[Job] | None = None
         """Unless it is None, the owner takes from it the unsettled jobs that are lost."""
         self.lets_accepts_wait = False
-        """The owner accepts a job after its call, and allows `QUIET_GATHER_S`."""
+        """The owner accepts a job after its call, and allows `QUIET_GATHER_S`. Such an accept is sent also if the lock is lost."""
         self.topics: frozenset[str] = frozenset()
         self.due_at: dict[TopicIdPartition, float] = {}
         self._due: dict[TopicIdPartition, dict[Job, None]] = {}
@@ -131,7 +130,7 @@ class Holdings:
             return None
         if self._suspects and self._last_suspect not in self._taken:
             job = self._last_suspect = self._suspects.popleft()
-            if self.suspects_all_interrupted and job.ending == Ending.CRASHED:
+            if self.repeats_crashes and job.ending == Ending.CRASHED:
                 job.repeats_attempt = True
                 job.delivery = max(job.delivery - 1, 1)
         elif self._fresh:
@@ -150,9 +149,8 @@ class Holdings:
         self._taken.discard(job)
 
     def is_suspect(self, job: Job) -> bool:
-        return self._is_strong_suspect(job) or (self.suspects_all_interrupted and job.ending == Ending.INTERRUPTED)
-
-    def _is_strong_suspect(self, job: Job) -> bool:
+        if self.repeats_crashes and job.ending == Ending.INTERRUPTED:
+            return False
         return job.needs_begin and (job.ending == Ending.CRASHED or job.delivery >= self.suspect_delivery)
 
     def settle(self, job: Job, verdict: Verdict, now_s: float) -> bool:
@@ -163,9 +161,20 @@ class Holdings:
         was_full = self.room <= 0
         self._taken.discard(job)
         job.verdict = verdict
+        if job.is_lost and not job.is_cancelled and verdict == Verdict.ACCEPT and self.lets_accepts_wait:
+            self._hold_again(job)
         self._send(job, at_s)
         needs_own_fetch = was_full and not self.is_soon(self.due_at.get(job.source, inf), now_s)
         return not was_due or needs_own_fetch or (self.is_half_empty and not was_half_empty)
+
+    def _hold_again(self, job: Job) -> None:
+        """Let the leader hear that a call has returned. Its job may have come back meanwhile, and needs no further verdict."""
+        key = job.source, job.record.offset
+        again = self._locked.get(key)
+        if again is not None:
+            self.lose(again)
+        job.is_repeated = True  # its loss was reported
+        self._locked[key] = job
 
     def _gathers_until_s(self, job: Job, verdict: Verdict) -> float:
         if job.ending >= Ending.INTERRUPTED:
@@ -277,9 +286,6 @@ class Holdings:
 
     def renew(self, now_s: float) -> None:
         """Make all locks due, and give back the jobs that have waited too long."""
-        last = self._last_suspect
-        if last is not None and not self._is_strong_suspect(last) and now_s - last.arrived_s >= WEAK_SUSPECT_S:
-            self._last_suspect = None
         if self._last_suspect in self._taken:
             self._release([job for job in self._suspects if now_s - job.arrived_s >= SURPLUS_S], now_s, SUSPECT_DELAY_MS)
         surplus = [job for job in (*self._fresh, *self._suspects) if now_s - job.arrived_s >= SURPLUS_S]
