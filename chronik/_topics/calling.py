@@ -21,6 +21,11 @@ from chronik._topics.threads import Threads
 
 Result = TypeVar("Result")
 _ENDED = object()
+SIGNS_BYTES = 2
+BUSY = 0
+"""This byte of a handler's signs is 1 while it has calls."""
+PULSE = 1
+"""A call sets this byte when it begins or returns."""
 
 
 class Caller:
@@ -35,6 +40,7 @@ class Caller:
     def __init__(self, handler: Handler, hooks: Sequence[Hook], is_ending: Callable[[], bool]) -> None:
         self.django_waits_since_s = inf
         """When Django's thread was last asked to reconnect, if it has not done so yet."""
+        self.signs: bytearray | memoryview = bytearray(SIGNS_BYTES)
         self._is_ending = is_ending
         self.needs_record = handler.takes_record or bool(hooks)
         self._handler = handler
@@ -138,6 +144,7 @@ class Caller:
 
     def _run_thread(self, call: Call, value: object, record: Record[Any] | None) -> object:
         call.thread_id = threading.get_ident()
+        self.signs[PULSE] = 1
         django_state.begin_call()
         try:
             if call.attempt is None or self._loop_hooks:
@@ -146,6 +153,7 @@ class Caller:
         except StopIteration as error:  # a coroutine cannot raise it
             raise RuntimeError("the handler raised StopIteration") from error
         finally:
+            self.signs[PULSE] = 1
             django_state.end_call()
 
     def _run_as_attempt(self, call: Call, attempt: Attempt, value: object, record: Record[Any] | None) -> object:

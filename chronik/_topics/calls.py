@@ -103,7 +103,7 @@ class Calls:
             self._lingering.add(call)
 
     def stuck(self) -> list[Call]:
-        return [call for call in self._lingering if call.state is CallState.STUCK]
+        return [call for call in list(self._lingering) if call.state is CallState.STUCK]
 
     def on_threads(self) -> list[Call]:
         """Return the calls whose threads still run."""

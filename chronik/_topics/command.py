@@ -26,6 +26,7 @@ from chronik._topics.outbox.commands import url_of
 from chronik._topics.outbox.relay import Relay
 from chronik._topics.port import open_ports
 from chronik._topics.probe import probes_of
+from chronik._topics.processes import rules
 from chronik._topics.processes.guard import Guard
 from chronik._topics.processes.link import link_to_parent
 from chronik._topics.processes.logs import set_up_log
@@ -119,28 +120,45 @@ def _import(name: str, path: str) -> Any:
 
 
 class _Service:
-    """Runs the workers and the relay of this process until it stops. Make it before the application is imported."""
+    """Runs the workers and the relay of this process until it stops.
+
+    Make it before the application is imported. It starts no thread or process until `run`, because that import may patch `threading` or fork.
+    """
 
     def __init__(self, arguments: argparse.Namespace) -> None:
-        link = link_to_parent()
+        self._link = link_to_parent()
         self._arguments = arguments
         self._stop = Stop(arguments.drain)
-        self._guard = Guard(self._stop, link) if arguments.targets else None
-        """A relay alone runs no code of an application, and needs none."""
-        self._supervised = None if link is None or self._guard is None else Supervised(link, self._stop, self._guard, arguments)
+        self._guard: Guard | None = None
+        self._supervised: Supervised | None = None
         self._workers: list[Worker] = []
         self._drain: asyncio.Task[None] | None = None
 
     def run(self, handlers: list[Handler], relay: Relay | None) -> None:
-        self._stop.listen(stop_signals(with_hangup=self._supervised is not None))
-        asyncio.run(self._serve(handlers, relay))
+        self._stop.listen(stop_signals(with_hangup=self._link is not None))
+        if self._link is None:
+            asyncio.run(self._serve(handlers, relay))
+            return
+        runner = asyncio.Runner()
+        try:
+            runner.run(self._serve(handlers, relay))
+        finally:
+            if self._has_unfinished_calls():
+                self._stop.leave_calls()
+            else:
+                runner.close()  # it would wait for a coroutine that is stuck
 
     async def _serve(self, handlers: list[Handler], relay: Relay | None) -> None:
+        arguments = self._arguments
         self._workers = list(map(worker_for, handlers))
-        if self._supervised is None:
-            open_ports(self._arguments, probes_of(self._workers, relay))
+        probes = probes_of(self._workers, relay)
+        if self._workers:  # a relay alone runs no code of an application
+            self._guard = Guard(self._workers, self._stop, self._link, is_binding=bool(arguments.processes or arguments.max_memory))
+            probes = self._guard.extended(probes)
+        if self._link is None:
+            open_ports(arguments, probes)
         else:
-            self._supervised.attach(self._workers, relay)
+            self._supervised = Supervised(self._link, self._stop, self._workers, probes, arguments)
         try:
             async with _relaying(relay) as watched, AsyncExitStack() as stack:
                 with self._stop.ending_start():
@@ -155,8 +173,6 @@ class _Service:
         finally:
             if any(worker.timeouts.count for worker in self._workers):
                 self._stop.exit_in(EXIT_S)
-        if self._supervised is not None and self._has_unfinished_calls():
-            self._stop.exit(0 if self._stop.is_requested else FAILED)
 
     async def _start(self, stack: AsyncExitStack) -> None:
         await stack.enter_async_context(inside_lifespans())
@@ -164,18 +180,18 @@ class _Service:
             self._supervised.check_memory()
             stack.callback(self._limit_lifespans)
         if self._guard is not None:
-            stack.enter_context(self._guard.watching(self._workers))
-        await stack.enter_async_context(working(self._workers, self._arguments.concurrency))
+            stack.enter_context(self._guard.watching())
+        await stack.enter_async_context(working(self._workers, self._arguments.concurrency, exit_waits=self._supervised is None))
         if self._supervised is not None:
             self._supervised.notice_start()
 
     async def _wait_for_end(self, watched: list[asyncio.Future[Any]]) -> None:
-        watch = asyncio.create_task(wait_for_failure(self._workers, has_parent=self._supervised is not None))
+        watch = asyncio.create_task(wait_for_failure(self._workers, rules.FROZEN_S))
         watched = [*watched, watch]
         while not self._stop.is_requested and not any(one.done() for one in watched):
             await asyncio.wait(watched, timeout=WATCH_S, return_when=asyncio.FIRST_COMPLETED)
             if self._supervised is not None and not self._stop.is_requested:
-                self._supervised.maybe_retire()
+                self._supervised.watch_memory()
         if watch.done():
             watch.result()
         watch.cancel()

@@ -102,6 +102,14 @@ def report(level: int, handler: Handler, job: Job, text: str, *arguments: object
     log.log(level, f"%s {text}", place_of(handler, job), *arguments, exc_info=exc_info, extra={"chronik": facts})
 
 
+def report_death(description: str) -> None:
+    """Report for another process, which could not. It is an exception, because Sentry may ignore the log."""
+    error = ChildProcessError(description)
+    if "sentry_sdk" in sys.modules:
+        sys.modules["sentry_sdk"].capture_exception(error)
+    log.error("Another worker process has ended", exc_info=error)
+
+
 def enable_log() -> None:
     """By default, `dictConfig` disables each logger that it does not name."""
     log.disabled = False

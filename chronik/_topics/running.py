@@ -48,19 +48,21 @@ class Running:
             TopicError: the cluster has refused a handler for ten seconds, for example because it lacks a right. Or stuck calls have taken all
                 places of a handler.
         """
-        await wait_for_failure(self._workers, has_parent=False)
+        await wait_for_failure(self._workers, patience_s=0)
 
 
-async def wait_for_failure(workers: Sequence[Worker], has_parent: bool) -> NoReturn:
-    """See `Running.wait`. Under a parent, stuck calls are no failure: the process retires."""
+async def wait_for_failure(workers: Sequence[Worker], patience_s: float) -> NoReturn:
+    """See `Running.wait`. Stuck calls may have all places for `patience_s`, because they can still return."""
     pause_s = WATCH_S * max(len(workers) / WORKERS_IN_WATCH, 1)
+    blocked_s = 0.0
     while True:
         problem = _first_problem(workers, Backoff.final)
         if problem is not None:
             raise TopicError(problem)
-        for worker in workers:
-            if worker.timeouts.count and worker.is_blocked and not has_parent and not is_debugged():
-                raise TopicError(f"stuck calls have taken all places: {worker.timeouts.problem(monotonic())}")
+        blocked = next((worker for worker in workers if worker.timeouts.count and worker.is_blocked), None)
+        blocked_s = 0.0 if blocked is None or is_debugged() else blocked_s + pause_s
+        if blocked is not None and blocked_s > patience_s:
+            raise TopicError(f"stuck calls have taken all places: {blocked.timeouts.problem(monotonic())}")
         await asyncio.sleep(pause_s)
 
 
@@ -111,11 +113,11 @@ async def _outlast_threads(workers: Sequence[Worker]) -> None:
 
 
 @asynccontextmanager
-async def working(workers: Sequence[Worker], concurrency: int | None = None) -> AsyncIterator[None]:
-    """Inside it, the workers take jobs, and together run at most `concurrency` calls at once."""
+async def working(workers: Sequence[Worker], concurrency: int | None = None, exit_waits: bool = True) -> AsyncIterator[None]:
+    """Inside it, the workers take jobs, and together run at most `concurrency` calls at once. `exit_waits`: for the threads of plain functions."""
     enable_log()
     places = Places(concurrency)
-    threads = Threads()
+    threads = Threads(exit_waits)
     try:
         for worker in workers:
             log.info("%s", worker.description())

@@ -69,10 +69,25 @@ class Work:
             yield from event.wait().__await__()
 
 
-class Threads:
-    """This pool serves all handlers that run together. Call its methods on the event loop."""
+class _Dispensable(threading.Thread):
+    """Python exits without this thread. It is a daemon only for its start, or the threads that a handler starts would be daemons, too."""
 
-    def __init__(self) -> None:
+    _is_running = False
+
+    @property
+    def daemon(self) -> bool:  # type: ignore[override]
+        return not self._is_running
+
+    def run(self) -> None:
+        self._is_running = True
+        super().run()
+
+
+class Threads:
+    """This pool serves all handlers that run together. Call its methods on the event loop. Python's exit waits for its work if it `is_awaited`."""
+
+    def __init__(self, is_awaited: bool = True) -> None:
+        self._is_awaited = is_awaited
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Lock()
         self._queue: deque[Work] = deque()
@@ -125,8 +140,11 @@ class Threads:
                 self._bells.pop().release()
                 return
             self._count += 1
-        thread = threading.Thread(target=self._serve, name="chronik-handler")
-        _pools[thread] = self
+        if self._is_awaited:
+            thread = threading.Thread(target=self._serve, name="chronik-handler")
+            _pools[thread] = self
+        else:
+            thread = _Dispensable(target=self._serve, name="chronik-handler", daemon=True)
         try:
             thread.start()
         except RuntimeError:  # the system allows no more, so the work waits for those that exist

@@ -31,7 +31,7 @@ from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._kafka.sharing import NO_TIMEOUT, Ending, Verdict
 from chronik._topics import tracing
-from chronik._topics.calling import Caller
+from chronik._topics.calling import BUSY, PULSE, Caller
 from chronik._topics.calls import TIMED_OUT_STATES, Call, CallEvent, Calls
 from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError, explained
 from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, place_of, report
@@ -133,8 +133,6 @@ class Worker:
         """The attempts that have ended."""
         self.outcomes = dict.fromkeys(Outcome, 0)
         self.call_seconds = 0.0
-        self.busy_flag: bytearray | memoryview = bytearray(1)
-        """Its byte is 1 while there are calls. `chronik run` replaces it by memory that the keeper can read while the process is frozen."""
         self._calls = Calls()
         self._context = copy_context()
         self._delivery_limit = 0
@@ -182,6 +180,10 @@ class Worker:
     def _is_ending(self) -> bool:
         """Whether a cancellation is meant for the worker. The end of `asyncio.run` cancels the calls together with the task that would stop it."""
         return self.state >= WorkerState.DRAINING or (self._owner is not None and self._owner.cancelling() > 0)
+
+    def show_signs_in(self, memory: memoryview) -> None:
+        """Show its calls in memory that another process can read while this one is frozen."""
+        self._caller.signs = memory
 
     def oldest_call_s(self, now_s: float) -> float:
         return max([0.0, *(now_s - call.began_s for call in list(self._calls.tasks))])
@@ -328,7 +330,8 @@ class Worker:
         return begun
 
     def _start_task(self, consumer: ShareConsumer, call: Call) -> None:
-        self.busy_flag[0] = 1
+        signs = self._caller.signs
+        signs[BUSY] = signs[PULSE] = 1
         work = self._work(consumer, call)
         if self._caller.has_coroutines:
             task = self._loop.create_task(work, context=self._context.copy())
@@ -411,7 +414,7 @@ class Worker:
         self._calls.tasks.pop(call, None)
         self._calls.advance(call, CallEvent.TASK_ENDED)
         if not self._calls.tasks:
-            self.busy_flag[0] = 0
+            self._caller.signs[BUSY] = 0
         if self._last_call_ended is not None and not self._calls.tasks:
             self._last_call_ended.set_result(None)
             self._last_call_ended = None
@@ -426,6 +429,9 @@ class Worker:
             self.outcomes[Outcome.POSTPONED] += 1
             consumer.settle(job, Verdict.RELEASE, delay_ms=round(1000 * SUSPECT_PAUSE_S), counts=False)
             return
+        if job.ending == Ending.CRASHED and not job.repeats_attempt:  # a parent reports the crash itself
+            error = ChildProcessError("its process ended or fell silent during the call")
+            report(logging.ERROR, self.handler, job, "has lost an attempt", error=error)
         try:
             async with alone(self._process_places) if job.repeats_attempt else nullcontext():
                 CRASHES.on_begin(place_of(self.handler, job))

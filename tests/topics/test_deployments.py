@@ -2,10 +2,12 @@
 
 import json
 import random
+import re
 import signal
 from collections import Counter
 from contextlib import ExitStack
 
+import psutil
 import pytest
 
 import chronik
@@ -17,7 +19,7 @@ KEYS = 8
 ATTEMPTS = 5
 SUPERVISED_ATTEMPTS = 2
 SHOP = """
-import asyncio, json, os
+import asyncio, json, os, time
 from dataclasses import dataclass
 from typing import Literal
 import chronik
@@ -58,6 +60,8 @@ def journaled(record):
 async def work(job, record):
     if job.plan == "crash" and record.attempt == 1:
         os._exit(9)
+    if job.plan == "load":
+        time.sleep(6)
     if job.plan == "hang always" or (job.plan == "hang" and record.attempt == 1):
         await asyncio.Event().wait()
     await asyncio.sleep(0.02)
@@ -73,6 +77,10 @@ import chronik
 journal = os.open("journal", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 leaked = []
 
+def note_fault():
+    with open("faults", "a") as faults:
+        print(os.getpid(), file=faults)
+
 def note(event, number):
     os.write(journal, json.dumps([event, number, os.getpid()]).encode() + b"\\n")
 
@@ -81,13 +89,23 @@ def work(job, record):
     note("began", job["number"])
     time.sleep(0.05)
     if job["plan"] == "segfault always" or (job["plan"] == "segfault" and record.attempt == 1):
+        note_fault()
         ctypes.string_at(0)
     if job["plan"] == "freeze" and record.attempt == 1:
+        note_fault()
         ctypes.PyDLL(None).sleep(3600)  # PyDLL keeps the GIL
     if job["plan"] == "hang" and record.attempt == 1:
+        note_fault()
         threading.Event().wait()
     if job["plan"] == "leak":
+        note_fault()
         leaked.append(b"x" * 150_000_000)
+    if job["plan"] == "peak":
+        rows = b"x" * 150_000_000
+        time.sleep(1.5)
+        del rows
+    if job["plan"] == "compute":
+        ctypes.PyDLL(None).sleep(1)
     note("done", job["number"])
 """
 
@@ -118,7 +136,8 @@ class Service:
     def wait(self, condition):
         def restart_and_look():
             for process in [one for one in self.workers if one.poll() is not None]:
-                assert process.returncode == 9, (self.folder / "log").read_text()[-3000:]
+                has_had_fault = process.returncode == 9
+                assert has_had_fault, (self.folder / "log").read_text()[-3000:]
                 self.start(self.workers.pop(process))
             return condition()
 
@@ -166,6 +185,11 @@ class Service:
     def hang(self):
         self.send("hang always")
 
+    def load(self):
+        """A call blocks its event loop far beyond its timeout, and returns."""
+        number = self.send_alone("load")
+        self.wait(lambda: self.count("done", number))
+
     def outage(self):
         (self.folder / "down").touch()
         number = self.send_alone()
@@ -188,6 +212,7 @@ class SupervisedService(Service):
 
     def set_up(self):
         (self.folder / "shop.py").write_text(PLAIN_SHOP.format(attempts=SUPERVISED_ATTEMPTS))
+        (self.folder / "faults").touch()
         command = [*CHRONIK, "run", "shop", "--processes", "2", "--max-memory", "150MB"]
         self.parent = self.stack.enter_context(started(self.folder, self.kafka.celery_url(), *command))
 
@@ -196,6 +221,15 @@ class SupervisedService(Service):
         number = self.send_alone(plan)
         self.traffic()
         self.wait(lambda: self.count("done", number + 1))
+        self.wait(lambda: not any(map(psutil.pid_exists, self.faulty())))
+
+    def faulty(self):
+        """The processes in which a call has crashed, hung or leaked."""
+        return set(map(int, (self.folder / "faults").read_text().split()))
+
+    def ended(self):
+        started = re.findall(r"Started process (\d+)", (self.folder / "log").read_text())
+        return {pid for pid in map(int, started) if not psutil.pid_exists(pid)}
 
     def traffic(self):
         for _ in range(self.chance.randrange(5, 20)):
@@ -214,7 +248,7 @@ def test_no_value_is_dead_before_its_attempts_have_failed(kafka, tmp_path, seed)
     kafka.create_topic("jobs", 2)
     with ExitStack() as stack:
         service = Service(kafka, tmp_path, stack, seed)
-        steps = [service.kill, service.crash, service.hang, service.outage, service.outage, service.deploy]
+        steps = [service.kill, service.crash, service.hang, service.load, service.outage, service.outage, service.deploy]
         service.chance.shuffle(steps)
         for step in steps:
             service.traffic()
@@ -240,11 +274,12 @@ def test_under_a_parent_no_innocent_value_is_dead_and_no_process_is_left(kafka, 
     kafka.configure_group("workers", {"share.redelivery.backoff.ms": 0})
     with ExitStack() as stack:
         service = SupervisedService(kafka, tmp_path, stack, seed)
-        plans = ["freeze", "hang", "leak", "leak", "segfault", "segfault always"]
+        plans = ["compute", "peak", "freeze", "hang", "leak", "leak", "segfault", "segfault always"]
         service.chance.shuffle(plans)
         for plan in plans:
             service.suffer(plan)
         service.wait(lambda: kafka.lag("workers") == 0)
+        assert service.ended() == service.faulty(), "no process ends that had no fault"
         service.parent.send_signal(service.chance.choice([signal.SIGTERM, signal.SIGKILL]))
         service.wait(lambda: not processes_in(tmp_path))
     done = {number for event, number, _ in service.journal() if event == "done"}

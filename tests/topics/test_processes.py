@@ -17,15 +17,15 @@ from prometheus_client.parser import text_string_to_metric_families
 import chronik
 from benchmarks.handler_processes import keeper_of
 from benchmarks.ports import free_ports
-from chronik._topics.processes.keeper import GRACE_S
+from chronik._topics.processes.guard import GRACE_S
 from tests.conditions import WAIT_S
 from tests.topics.support import CHRONIK, environment, processes_in, reasons, started, wait_for_text
 
 SHOP = """
-import asyncio, contextlib, ctypes, multiprocessing, os, subprocess, sys, threading, time
+import asyncio, atexit, contextlib, ctypes, multiprocessing, os, subprocess, sys, threading, time
 import chronik
 from chronik._topics import timeouts
-from chronik._topics.processes import guard, stopping
+from chronik._topics.processes import guard, rules, stopping, supervised
 
 timeouts.CLEAN_UP_S = 0.2
 leaked = []
@@ -50,6 +50,16 @@ def act(job):
         raise {error}
     if job == "leak":
         leaked.append(b"x" * 200_000_000)
+    if job.startswith("peak"):
+        rows = b"x" * 200_000_000
+        say(f"{{job}} has risen")
+        while not os.path.exists(job):
+            time.sleep(0.02)
+        del rows
+        say(f"{{job}} has passed")
+        job = "long"
+    if job == "thread":
+        threading.Thread(target=lambda: (threading.main_thread().join(), time.sleep(0.2), say("the thread has finished"))).start()
     if job == "breakpoint":
         breakpoint()
     if job == "reap":
@@ -200,19 +210,24 @@ def test_no_child_outlives_the_command_or_keeps_its_port(shop, flags, number):
         socket.create_server(("127.0.0.1", shop.port)).close()
 
 
-@pytest.mark.slow
-def test_a_handler_can_wait_for_all_its_children_and_the_loss_of_the_keeper_is_logged(shop):
+NOTICING = """
+import faulthandler, psutil, signal
+own = psutil.Process()
+say(f"threads {own.num_threads()}, children {own.children()}, dumps {faulthandler.is_enabled()}, SIGTERM {signal.getsignal(signal.SIGTERM)!r}")
+"""
+
+
+@pytest.mark.parametrize("flags", [(), ("--processes", "1")])
+def test_an_import_finds_nothing_of_the_guards_and_a_handler_can_wait_for_all_its_children(shop, flags):
+    shop.write(more=NOTICING)
     untimed.send("reap")
-    with shop.run() as process:
+    with shop.run(*flags):
         shop.wait_for("did reap")
-        keeper_of(process.pid).kill()
-        shop.wait_for("nothing ends a call that freezes it")
-        untimed.send("quick")
-        shop.wait_for("did quick")
+    assert "threads 1, children [], dumps False, SIGTERM <Handlers.SIG_DFL: 0>" in shop.log
 
 
 def wait_for_looks_of_keeper(shop, pid):
-    """It waits for its pipe once for each beat."""
+    """It waits once for each tick."""
     keeper = keeper_of(pid)
     before = keeper.num_ctx_switches().voluntary
     shop.wait(lambda: keeper.num_ctx_switches().voluntary >= before + 3)
@@ -225,6 +240,7 @@ def test_a_plain_function_past_its_timeout_fails_where_it_stood_and_other_calls_
         shop.wait_for("began long")
         timed.send("hang")
         shop.wait_for("takes no more values")
+        shop.wait_for("Waiting for the values that have begun")
         shop.wait_for("Started process", 2)
         untimed.send("quick")
         shop.wait_for("did quick")
@@ -260,21 +276,162 @@ def test_a_coroutine_that_ignores_its_cancellation_fails_where_it_stood(shop):
     assert reason.startswith("TimeoutError") and "await asyncio.sleep(3600)" in reason
 
 
+HOOK = """
+atexit.register(say, "the hook has run")
+"""
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("flags", [(), ("--processes", "1")])
-def test_a_coroutine_that_blocks_the_loop_ends_its_process_and_only_it_fails(shop, flags):
-    shop.write(kind="async def", more="guard.BLOCKED_S = 1")
+@pytest.mark.parametrize(("kind", "deaf"), [("def", ""), ("async def", "while True: await ignore()")])
+def test_a_process_that_is_replaced_for_a_stuck_call_runs_its_hooks_and_waits_for_the_threads_of_handlers(shop, kind, deaf):
+    shop.write(kind=kind, deaf=deaf, more=IGNORE + HOOK + PATIENT)
+    untimed.send("thread")
+    with shop.run("--processes", "1"):
+        shop.wait_for("did thread")
+        timed.send("hang")
+        (reason,) = reasons(shop.kafka, "timed", 1)
+        shop.wait(lambda: not psutil.pid_exists(shop.calls("hang")[0][1]))
+        assert re.search("the thread has finished.*the hook has run", shop.log, re.DOTALL), shop.log
+    assert reason.startswith("TimeoutError") and "some work has not ended" not in shop.log
+
+
+@pytest.mark.slow
+def test_a_coroutine_that_blocks_the_loop_ends_its_process_and_only_it_fails(shop):
+    shop.write(kind="async def", more="guard.GRACE_S = 1")
     untimed.send("long")
-    with shop.run(*flags) as process:
+    with shop.run("--processes", "1"):
         shop.wait_for("began long")
         timed.send("hang")
         (reason,) = reasons(shop.kafka, "timed", 1)
-        if flags:
-            shop.wait_for("began long in attempt 1", 2)
-        else:
-            assert process.wait(WAIT_S) == 1
+        shop.wait_for("began long in attempt 1", 2)
     assert reason.startswith("TimeoutError") and "threading.Event().wait()" in reason
     assert "has blocked the event loop" in shop.log
+
+
+HASTY = """
+guard.GRACE_S = 0
+guard.STALL_S = 3
+"""
+"""With these lines, a guard that wants to end the process does so before it warns."""
+BLOCKING_TASK = """
+async def block():
+    while "began long" not in open("log").read():
+        await asyncio.sleep(0.02)
+    act("long")
+
+@chronik.lifespan
+async def background():
+    task = asyncio.create_task(block())
+    yield
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("flags", "kind", "more"),
+    [((), "async def", ""), (("--reload",), "async def", ""), ((), "def", BLOCKING_TASK), (("--processes", "1"), "def", BLOCKING_TASK)],
+    ids=["call", "call with reload", "lifespan", "lifespan under a parent"],
+)
+def test_a_blocked_loop_that_binds_no_timeout_is_logged_and_counted_but_ends_no_process(shop, flags, kind, more):
+    shop.write(kind=kind, more=HASTY + more)
+    timed.send("long")
+    with shop.run(*flags) as process:
+        shop.wait(lambda: re.search(r'event loop has been blocked.*shop.py", line \d+, in act', shop.log, re.DOTALL))
+        shop.wait(lambda: shop.metric("chronik_run_stalls_total") >= 1 and shop.get("/health") != "ok\n")
+        shop.go()
+        shop.wait(lambda: shop.kafka.lag("timed") == 0)
+        shop.wait_until_healthy()
+        assert process.poll() is None
+    assert len(shop.calls("long")) == 1 and "is replaced" not in shop.log
+
+
+@pytest.mark.slow
+def test_a_task_of_a_call_that_blocks_the_loop_for_good_is_found(shop):
+    shop.write(kind="async def", deaf="await asyncio.create_task(block())", more="rules.FROZEN_S = 7\nasync def block(): act('hang')")
+    timed.send("quick")
+    with shop.run("--processes", "1"):
+        shop.wait_for("has blocked the event loop for 7 s")
+        shop.wait_for("began quick", 2)
+
+
+@pytest.mark.slow
+def test_without_a_parent_slow_calls_in_all_places_end_no_process(shop):
+    timed.send("long")
+    with shop.run("--concurrency", "1") as process:
+        shop.wait_for("cannot be stopped")
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(2)
+        shop.go()
+        shop.wait(lambda: shop.kafka.lag("timed") == 0)
+    assert len(shop.calls("long")) == 1
+
+
+@pytest.mark.slow
+def test_calls_that_hold_the_gil_one_after_the_other_are_signs_of_life(shop):
+    """The guard's own thread gets no turn in this test."""
+    silent_guard = "guard.GRACE_S = 0\nguard.Guard._keep_watching = lambda self: None"
+    shop.write(timeout=3, deaf="ctypes.PyDLL(None).usleep(250_000)", more=silent_guard)
+    with shop.run("--processes", "1", "--concurrency", "1"):
+        timed.send_many(["quick"] * 24)
+        shop.wait_for("did quick", 24)
+    assert len(shop.calls("quick")) == 24 and "frozen" not in shop.log
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("attempts", [1, 10])
+def test_after_one_kill_all_jobs_begin_again_together(shop, attempts):
+    shop.write(attempts=attempts)
+    untimed.send_many(["long"] * 10)
+    with shop.run("--processes", "1"):
+        shop.wait_for("began long", 10)
+        os.kill(shop.calls("long")[0][1], signal.SIGKILL)
+        shop.wait_for("began long in attempt 1", 20)
+        assert shop.metric("chronik_handler_calls_total", outcome="postponed") == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("processes", ["1", "2"])
+def test_a_call_that_holds_the_gil_beyond_its_lock_is_done_when_it_returns(shop, processes):
+    shop.write(timeout=600, attempts=1)
+    shop.kafka.configure_group("timed", {"share.record.lock.duration.ms": 15_000})
+    with shop.run("--processes", processes):
+        shop.wait_until_healthy()
+        timed.send("freeze until go")
+        shop.wait_for("has shown no sign of life for 30 s")
+        shop.go()
+        shop.wait(lambda: shop.kafka.lag("timed") == 0)
+        assert shop.metric("chronik_run_replacements_total") == 0
+    assert [attempt for attempt, _ in shop.calls("freeze until go")] == [1] * int(processes) and "dead letter" not in shop.log
+
+
+SENTRY = """
+import sentry_sdk
+
+class Saying(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        if envelope.get_event() is not None:
+            say(f"Sentry has got {envelope.get_event()['exception']['values'][-1]['value']!r}")
+
+sentry_sdk.init("http://key@127.0.0.1/1", transport=Saying)
+"""
+
+
+@pytest.mark.slow
+def test_a_crash_reaches_sentry_with_its_stack_through_another_process(shop):
+    shop.write(more=SENTRY)
+    untimed.send("segfault")
+    with shop.run("--processes", "1"):
+        shop.wait(lambda: re.search(r"Sentry has got .*died of signal 11.*in act", shop.log))
+
+
+@pytest.mark.slow
+def test_without_a_parent_a_crash_that_costs_an_attempt_reaches_sentry(shop):
+    shop.write(attempts=5, more=SENTRY)
+    untimed.send("segfault")
+    for _ in range(3):
+        with shop.run() as process:
+            assert process.wait(WAIT_S) == -signal.SIGSEGV
+    assert len(re.findall("Sentry has got .*its process ended or fell silent", shop.log)) == 1
 
 
 @pytest.mark.slow
@@ -325,6 +482,7 @@ def test_a_process_past_its_memory_is_replaced_and_no_job_loses_its_only_attempt
         shop.wait_for("began long")
         untimed.send("leak")
         shop.wait_for("and --max-memory is 200.0 MiB")
+        shop.wait_for("Waiting for the values that have begun")
         shop.wait_for("Started process", 2)
         untimed.send("quick")
         shop.wait_for("did quick")
@@ -336,25 +494,65 @@ def test_a_process_past_its_memory_is_replaced_and_no_job_loses_its_only_attempt
 
 
 @pytest.mark.slow
+def test_a_short_peak_of_memory_replaces_no_process(shop):
+    shop.write(more="supervised.PEAK_S = 3600")
+    with shop.run("--max-memory", "200MB"):
+        untimed.send("peak1")
+        shop.wait_for("peak1 has risen")
+        shop.wait(lambda: shop.metric("chronik_handler_oldest_call_seconds") > 4)
+        (shop.folder / "peak1").touch()
+        shop.wait_for("peak1 has passed")
+        untimed.send("quick")
+        shop.wait_for("did quick")
+    assert shop.calls("quick") == shop.calls("peak1")
+
+
+@pytest.mark.slow
+def test_a_long_peak_of_memory_replaces_a_process_only_if_a_successor_has_room(shop):
+    shop.write(more="supervised.PEAK_S = 0")
+    with shop.run("--max-memory", "200MB"):
+        untimed.send("peak1")
+        shop.wait_for("handles topic untimed", 2)
+        untimed.send("peak2")
+        shop.wait_for("if there is room for a successor", 2)
+        untimed.send("quick")
+        shop.wait_for("did quick")
+        assert shop.metric("chronik_run_replacements_total") == 1
+    assert shop.calls("quick") == shop.calls("peak2") != shop.calls("peak1")
+
+
+@pytest.mark.slow
+def test_a_leak_replaces_its_process_without_waiting_for_a_peak_to_pass(shop):
+    shop.write(more="supervised.PEAK_S = 3600")
+    untimed.send("leak")
+    with shop.run("--max-memory", "200MB"):
+        shop.wait_for("Started process", 2)
+    assert "takes no more values" in shop.log
+
+
+@pytest.mark.slow
 def test_a_process_that_keeps_dying_waits_longer_each_time_and_is_unhealthy(shop):
     with shop.run("--processes", "1") as parent:
         shop.wait_until_healthy()
         (shop.folder / "broken").touch()
         psutil.Process(parent.pid).children()[0].kill()
         shop.wait(lambda: "processes have died in a row" in shop.get("/health"))
-        assert "has exited with 7" in shop.get("/health") and shop.get("/health/live") == "ok\n"
+        assert "has exited with 7" in shop.get("/health")
+        shop.wait(lambda: "3 processes in a row could not start" in shop.get("/health/live"))
         (shop.folder / "broken").unlink()
         untimed.send("quick")
         shop.wait_for("did quick")
+        shop.wait(lambda: shop.get("/health/live") == "ok\n")
     assert re.findall(r"the next starts in (\d+) s", shop.log)[:3] == ["0", "1", "2"]
 
 
 AWAY = """
-guard.SLOW_START_S = 0.5
+rules.SLOW_START_S = 0.5
 
 def connect():
-    if os.path.exists("away"):
-        threading.Event().wait()
+    say("connecting")
+    while os.path.exists("away"):
+        time.sleep(0.02)
 """
 LIFESPAN = """
 @chronik.lifespan
@@ -362,20 +560,34 @@ def pool():
     connect()
     yield
 """
-IMPATIENT = "import chronik._topics.processes.children as c, chronik._command.__main__ as m; c.START_S = 2; m.main()"
+IMPATIENT = "import chronik._topics.processes.rules as r; r.SLOW_START_S = r.FROZEN_S = 1; import chronik._command.__main__ as m; m.main()"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", ["connect()", LIFESPAN], ids=["import", "lifespan"])
-def test_a_process_that_hangs_at_its_start_logs_its_stack_and_is_replaced(shop, start):
+def test_a_successor_whose_start_hangs_is_reported_and_may_still_finish_it(shop, start):
     shop.write(more=AWAY + start)
-    (shop.folder / "away").touch()
-    untimed.send("quick")
-    with shop.run("--processes", "1", program=[sys.executable, "-c", IMPATIENT]):
-        shop.wait(lambda: re.search(r'shop.py", line \d+, in connect', shop.log))
+    with shop.run("--processes", "1", program=[sys.executable, "-c", IMPATIENT]) as parent:
+        shop.wait_until_healthy()
+        (shop.folder / "away").touch()
+        psutil.Process(parent.pid).children()[0].kill()
+        shop.wait(lambda: "has not started in" in shop.get("/health/live"))
+        if start is LIFESPAN:
+            shop.wait(lambda: re.search(r'shop.py", line \d+, in connect', shop.log))
         (shop.folder / "away").unlink()
-        shop.wait_for("did quick")
-    assert "which has not started in 2 s; the next has 4 s" in shop.log
+        shop.wait_until_healthy()
+        assert shop.get("/health/live") == "ok\n"
+    assert "has not finished its imports and lifespans" in shop.log and shop.log.count("Started process") == 2
+
+
+@pytest.mark.slow
+def test_a_signal_to_the_parent_ends_a_process_whose_import_hangs(shop):
+    shop.write(more=AWAY + "connect()")
+    (shop.folder / "away").touch()
+    with shop.run("--processes", "1") as parent:
+        shop.wait_for("connecting")
+        parent.terminate()
+        assert parent.wait(WAIT_S) == 0
 
 
 @pytest.mark.parametrize(
@@ -426,10 +638,23 @@ def can_unshare():
 def test_without_a_parent_a_frozen_process_logs_its_stack_and_exits(shop, is_first_process):
     if is_first_process and not can_unshare():
         pytest.skip("needs the right to make a namespace of processes, as a container has")
+    shop.write(more="rules.FROZEN_S = 8")
     timed.send("freeze")
     with shop.run(before=FIRST_PROCESS if is_first_process else ()) as process:
         assert process.wait(WAIT_S) == (signal.SIGVTALRM if is_first_process else -signal.SIGVTALRM)
-    assert "by a call that holds the GIL" in shop.log and re.search(r'shop.py", line \d+ in act', shop.log)
+    assert "frozen for 8 s by a call that holds the GIL" in shop.log and re.search(r'shop.py", line \d+ in act', shop.log)
+
+
+@pytest.mark.slow
+def test_the_first_process_of_a_container_obeys_sigterm_during_its_import(shop):
+    if not can_unshare():
+        pytest.skip("needs the right to make a namespace of processes, as a container has")
+    shop.write(more=AWAY + "connect()")
+    (shop.folder / "away").touch()
+    with shop.run(before=FIRST_PROCESS) as process:
+        shop.wait_for("connecting")
+        psutil.Process(process.pid).children()[0].terminate()
+        assert process.wait(WAIT_S) == 0
 
 
 def test_without_a_parent_a_segfault_logs_its_traceback(shop):
@@ -440,18 +665,22 @@ def test_without_a_parent_a_segfault_logs_its_traceback(shop):
 
 
 @pytest.mark.slow
-def test_a_handler_without_a_timeout_may_hold_the_gil(shop):
+@pytest.mark.parametrize("flags", [(), ("--processes", "1")])
+def test_a_handler_without_a_timeout_may_hold_the_gil(shop, flags):
+    shop.write(more="rules.FROZEN_S = 4")
     untimed.send("freeze until go")
-    with shop.run() as process:
+    with shop.run(*flags) as process:
         shop.wait_for("began freeze")
         with pytest.raises(subprocess.TimeoutExpired):
             process.wait(GRACE_S + 4)
         shop.go()
         shop.wait_for("did freeze")
+    assert len(shop.calls("freeze until go")) == 1
 
 
 @pytest.mark.slow
 def test_a_suspension_does_not_end_a_process(shop):
+    shop.write(more="rules.FROZEN_S = 4")
     timed.send("long")
     with shop.run() as process:
         shop.wait_for("began long")
@@ -485,9 +714,9 @@ def test_a_suspension_does_not_count_against_the_timeout_of_a_plain_function(sho
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("kind", "flags"), [("async def", []), ("def", ["--reload"]), ("def", ["--concurrency", "1"])])
+@pytest.mark.parametrize(("kind", "flags"), [("async def", ["--processes", "1"]), ("def", ["--processes", "1"]), ("def", ["--concurrency", "1"])])
 def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
-    shop.write(kind=kind, more="guard.BLOCKED_S = 1")
+    shop.write(kind=kind, more="guard.GRACE_S = 1\nrules.FROZEN_S = 2")
     timed.send("breakpoint")
     command = [*CHRONIK, "run", "shop", *flags]
     with (
@@ -500,7 +729,7 @@ def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
             shop.wait_for("(Pdb)")
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(5)
-            assert "have taken all places" not in shop.log
+            assert "have taken all places" not in shop.log and "is replaced" not in shop.log
             process.stdin.write(b"continue\n")
             process.stdin.flush()
             shop.wait_for("did breakpoint")

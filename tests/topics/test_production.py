@@ -461,7 +461,8 @@ def test_the_first_signal_ends_a_lifespan_that_hangs_at_its_start(shared_kafka, 
 
 @pytest.mark.slow
 def test_a_process_whose_places_are_all_stuck_exits_and_its_calls_have_failed(kafka, tmp_path):
-    (tmp_path / "shop.py").write_text(HANGING.format(options="timeout=0.1, concurrency=1", **PLAIN))
+    impatient = "\nfrom chronik._topics.processes import rules\nrules.FROZEN_S = 3"
+    (tmp_path / "shop.py").write_text(HANGING.format(options="timeout=0.1, concurrency=1", **PLAIN) + impatient)
     numbers.send_many([1, 2])
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop") as process:
         assert process.wait(WAIT_S) == 1
@@ -482,8 +483,7 @@ def test_the_probe_is_withheld_in_an_outage_and_for_a_stuck_call(kafka, tmp_path
     def probes():
         return get("/health").status_code, get("/health/live").status_code
 
-    patient = "from chronik._topics.processes import guard\nguard.BLOCKED_S = 3600"
-    (tmp_path / "shop.py").write_text(HANGING.format(options="timeout=1", **form) + patient)
+    (tmp_path / "shop.py").write_text(HANGING.format(options="timeout=1", **form))
     numbers.send(0)
     kafka.kill(1)
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop", "--port", str(port)):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 from queue import SimpleQueue
@@ -24,18 +24,21 @@ DEATHS_REPORTED = 3
 """From so many deaths in a row on, the command is unhealthy."""
 STABLE_S = 30.0
 """A process that has worked for this time clears the deaths before it."""
-START_S = 120.0
-"""A process that has not started its handlers after this time is replaced. The next gets twice as long, because the application may need that."""
-START_S_MAX = 3600.0
+IMPORTING = {"has_started": False, "is_leaving": False, "is_large": False, "problem": "it is starting", "metrics": []}
+"""A process has this status while it imports the application. It reads no orders until then."""
 
 
 class Child:
     """A child is a worker process. A thread receives its messages, and another sends the orders, because a frozen process reads none."""
 
-    def __init__(self, words: Sequence[str], on_crashes: Callable[[dict[str, str]], None]) -> None:
+    def __init__(self, words: Sequence[str]) -> None:
         self.process, self._link = start_linked([sys.executable, "-P", "-m", "chronik._topics.command", *words])
-        self.status: dict[str, Any] = {"has_started": False, "is_leaving": False, "problem": "it is starting", "metrics": []}
+        self.status: dict[str, Any] = IMPORTING
         """The last that `Supervised.report` has sent."""
+        self.crash = ""
+        """Its keeper has reported these stacks."""
+        self.suspect: str | None = None
+        """Its last call for a job that may have crashed an earlier process."""
         self.silent_s = 0.0
         """The time since the last status."""
         self.starting_s = 0.0
@@ -43,7 +46,6 @@ class Child:
         self.kill_at_s = inf
         self._gauges: list[str] = []
         self._scraped = threading.Condition()
-        self._on_crashes = on_crashes
         self._orders: SimpleQueue[dict[str, object] | None] = SimpleQueue()
         self._receiver = threading.Thread(target=self._receive, daemon=True)
         self._receiver.start()
@@ -77,6 +79,8 @@ class Child:
     def stop(self, drain_s: float | None) -> None:
         """The process ends by itself after the drain. The parent has to kill only one that is frozen."""
         self.order(drain_s=drain_s)
+        if self.status is IMPORTING:
+            self.process.terminate()
         if drain_s is not None:
             self.kill_at_s = min(self.kill_at_s, monotonic() + drain_s + EXIT_S + LAST_STEPS_S + 1)
 
@@ -96,8 +100,10 @@ class Child:
 
     def _receive(self) -> None:
         for message in self._link.receive():
-            if "crashes" in message:
-                self._on_crashes(message["crashes"])
+            if "suspect" in message:
+                self.suspect = message["suspect"]
+            elif "crash" in message:
+                self.crash = message["crash"]
             elif "gauges" in message:
                 with self._scraped:
                     self._gauges = message["gauges"]
@@ -123,19 +129,12 @@ class Place:
     last_death: str = ""
     start_at_s: float = -inf
     """An empty place is filled from this time on."""
-    slow_starts: int = 0
-    """So many of its processes were replaced before they had started."""
-
-    @property
-    def start_limit_s(self) -> float:
-        return _doubled(START_S, self.slow_starts, START_S_MAX)
+    failed_starts: int = 0
+    """So many of its processes in a row have died before they had started."""
 
     def notice_death(self, description: str, now_s: float) -> None:
         """The first death is made up for at once, and further ones after a wait that doubles."""
-        self.start_at_s = now_s + (_doubled(BACKOFF_S, self.deaths, BACKOFF_S_MAX) if self.deaths else 0.0)
+        wait_s = min(BACKOFF_S * 2.0 ** min(self.deaths, 32), BACKOFF_S_MAX)
+        self.start_at_s = now_s + (wait_s if self.deaths else 0.0)
         self.deaths += 1
         self.last_death = description
-
-
-def _doubled(first_s: float, times: int, limit_s: float) -> float:
-    return min(first_s * 2.0 ** min(times, 32), limit_s)

@@ -1,7 +1,7 @@
 """The keeper is a small process beside a worker process. It kills that process if it freezes, and its children when it has ended.
 
-It reads a pipe, which has the JSON messages of `guard.py` and the stacks of a crash. A frozen process sends no beats. The keeper counts its own
-ticks without one, and leaves out those in which the process is stopped. So the time of a suspension does not count.
+The two share two bytes for each handler: whether it has calls, and a pulse, which the keeper clears. It counts its own ticks without a pulse, and
+leaves out those in which the process is stopped. So the time of a suspension does not count. Its input has the stacks of a crash.
 
 It runs as a script without site packages, and so imports only the standard library.
 """
@@ -17,68 +17,68 @@ import sys
 import threading
 import time
 from contextlib import suppress
-from math import inf
-from queue import Empty, SimpleQueue
-from typing import Any
 
-TICK_S = 1.0
-GRACE_S = 5.0
-"""A call may freeze its process for so long beyond its timeout."""
-UNTIMED_S = 300.0
-"""A call without a timeout protects a frozen process for this time if a call with one waits beside it. By then its locks are long lost."""
+TICK_S = 0.5
+WARN_S = 30.0
 LAST_CHANCE_S = 0.5
 """Children have this time between SIGTERM and SIGKILL."""
-FLAGS_BYTES = 65_536
-"""The two processes share this memory. It has a byte for each handler, which is 1 while that has calls."""
 NOTE_LENGTH_MAX = 3000
 KILL = getattr(signal, "SIGKILL", 9)
 DUMP_SIGNAL = getattr(signal, "SIGVTALRM", KILL)
 """Applications hardly use it, and it ends a process without a core file."""
 HAS_CHILD_LISTS = os.path.isdir("/proc/self/task") and os.path.exists(f"/proc/self/task/{os.getpid()}/children")
-BEATS_PER_LOOK = 1 if HAS_CHILD_LISTS else 10
+TICKS_PER_LOOK = 1 if HAS_CHILD_LISTS else 10
 """Without Linux's lists, each look for children starts `ps`."""
 
 
 class Keeper:
-    """Follows one worker process by the lines of its pipe."""
+    """Follows one worker process. It may be silent for the longest limit of the handlers that have calls, or else for `idle_limit_s`."""
 
-    def __init__(self, pid: int, has_parent: bool, flags: mmap.mmap) -> None:
+    def __init__(self, pid: int, signs: mmap.mmap, limits_s: list[float], idle_limit_s: float) -> None:
         self._pid = pid
-        self._has_parent = has_parent
-        self._flags = flags
-        self._facts: dict[str, Any] = {"timeouts_s": [], "is_exempt": False, "children": [], "suspect": None}
-        """The messages update these. `timeouts_s` has that of each handler, or None."""
-        self._beats = 0
+        self._signs = signs
+        self._limits_s = limits_s
+        self._idle_limit_s = idle_limit_s
+        self._children: list[int] = []
+        self._ticks = 0
         self._silent_s = 0.0
         self._dump: list[str] = []
         self._freeze: str | None = None
         """It says why the keeper is ending the process."""
 
-    def read(self, line: str) -> None:
-        if not line.startswith("{"):
-            if line.strip():
-                self._dump.append(line)
-            return
-        self._silent_s = 0.0
-        with suppress(ValueError):  # a dump has cut into it
-            message = json.loads(line)
-            self._facts |= message
-            is_beat = "is_exempt" in message
-            self._beats += is_beat
-            if is_beat and self._beats % BEATS_PER_LOOK == 0:
-                self._look_for_children()
+    def read_input(self) -> None:
+        """Return when the process has ended."""
+        for line in sys.stdin.buffer:
+            if line.startswith(b"["):
+                self._children = json.loads(line)
+            elif line.strip():
+                self._dump.append(line.decode(errors="replace"))
 
     def tick(self) -> None:
-        """Call it after each `TICK_S` without a line."""
+        self._ticks += 1
+        if self._ticks % TICKS_PER_LOOK == 0:
+            self._look_for_children()
         if self._freeze is not None:  # it has ignored the first signal
             _maybe_signal(self._pid, KILL)
+        elif any(self._signs[1::2]):
+            self._signs[1::2] = bytes(len(self._limits_s))
+            self._silent_s = 0.0
         elif not _is_stopped(self._pid):
-            self._silent_s += TICK_S
-            if self._silent_s >= self._limit_s() + GRACE_S:
-                self._end_frozen_process()
+            self._count_silence()
+
+    def _count_silence(self) -> None:
+        """Nobody knows who holds the GIL, so each call that runs must have passed its limit. No dump comes earlier, because one can crash."""
+        self._silent_s += TICK_S
+        running_s = (limit_s for limit_s, is_busy in zip(self._limits_s, self._signs[::2], strict=True) if is_busy)
+        if self._silent_s >= max(running_s, default=self._idle_limit_s):
+            self._freeze = f"has been frozen for {self._silent_s:.0f} s by a call that holds the GIL, and is ended"
+            self._log("ERROR", self._freeze)
+            _maybe_signal(self._pid, DUMP_SIGNAL)
+        elif self._silent_s == WARN_S:
+            self._log("WARNING", f"has shown no sign of life for {WARN_S:.0f} s, because C code holds the GIL. Only a timeout ends such a call")
 
     def report_end(self) -> None:
-        """Log the stacks of the calls. The parent gets them, too, for the dead letter of the job that was under suspicion."""
+        """Log the stacks of the calls, and send them to the parent."""
         if not self._dump:
             return
         event = self._freeze or "has crashed"
@@ -86,51 +86,34 @@ class Keeper:
         crashed = [part for part in parts if part.startswith(("Fatal", "Current thread"))]
         in_calls = [part for part in parts if 'calling.py", line' in part or part.endswith("...")]  # a deep stack is cut off
         stacks = "\n".join((in_calls if self._freeze else crashed) or parts)
-        self._log(f"was at:\n{stacks}" if self._freeze else f"{event}:\n{stacks}")
-        if self._facts["suspect"] is not None:
-            note = f"The process {event}:\n{stacks}"[:NOTE_LENGTH_MAX]
-            with suppress(OSError):
-                os.write(1, ("\n" + json.dumps({"crashes": {self._facts["suspect"]: note}}) + "\n").encode())
+        self._log("ERROR", f"was at:\n{stacks}" if self._freeze else f"{event}:\n{stacks}")
+        note = f"The process {event}:\n{stacks}"[:NOTE_LENGTH_MAX]
+        with suppress(OSError):
+            os.write(1, ("\n" + json.dumps({"crash": note}) + "\n").encode())
 
     def end_children(self) -> None:
         """SIGTERM comes first, because the resource tracker of multiprocessing ignores it, and cleans up after the others."""
-        children = self._facts["children"]
+        children = self._children
         for number in (signal.SIGTERM, KILL):
             children = [pid for pid in children if _maybe_signal(pid, number)]
             if children and number != KILL:
                 time.sleep(LAST_CHANCE_S)
 
-    def _end_frozen_process(self) -> None:
-        """The signal makes it dump its stacks and die. No dump comes earlier, because one beside running threads can crash the process."""
-        self._look_for_children()
-        self._freeze = f"has been frozen for {self._silent_s:.0f} s by a call that holds the GIL, and is ended"
-        self._log(self._freeze)
-        _maybe_signal(self._pid, DUMP_SIGNAL)
-
     def _look_for_children(self) -> None:
         children = descendants(self._pid)
-        if children != self._facts["children"] and not _has_ended(self._pid):  # then they have another parent
-            self._facts["children"] = children
+        if children != self._children and not _has_ended(self._pid):  # then they have another parent
+            self._children = children
 
-    def _limit_s(self) -> float:
-        """Return how long the process may be frozen. Nobody knows who holds the GIL, so each call that runs must have passed its timeout."""
-        timeouts_s = self._facts["timeouts_s"]
-        if self._facts["is_exempt"] or not timeouts_s:
-            return inf
-        running_s = [timeout_s for index, timeout_s in enumerate(timeouts_s) if self._flags[index]]
-        untimed_s = UNTIMED_S if self._has_parent or any(running_s) else inf
-        return float(max((timeout_s or untimed_s for timeout_s in running_s), default=untimed_s))
-
-    def _log(self, text: str) -> None:
+    def _log(self, level: str, text: str) -> None:
         with suppress(OSError):
-            print(f"{time.strftime('%Y-%m-%d %H:%M:%S')} ERROR chronik: Process {self._pid} {text}", file=sys.stderr, flush=True)
+            print(f"{time.strftime('%Y-%m-%d %H:%M:%S')} {level} chronik: Process {self._pid} {text}", file=sys.stderr, flush=True)
 
 
-def map_flags(pid: int, descriptor: int) -> mmap.mmap:
+def map_signs(pid: int, descriptor: int, count: int) -> mmap.mmap:
     """Return the memory that a worker process shares with its keeper. Windows finds it by a name, and others by an inherited file."""
     if sys.platform == "win32":
-        return mmap.mmap(-1, FLAGS_BYTES, tagname=f"chronik-calls-{pid}")
-    return mmap.mmap(descriptor, FLAGS_BYTES)
+        return mmap.mmap(-1, 2 * count, tagname=f"chronik-calls-{pid}")
+    return mmap.mmap(descriptor, 2 * count)
 
 
 def descendants(pid: int) -> list[int]:
@@ -206,33 +189,18 @@ def _maybe_signal(pid: int, number: int) -> bool:
     return True
 
 
-def _read_pipe(lines: SimpleQueue[str]) -> None:
-    """It has a thread, because Windows cannot wait for a pipe with a timeout. An empty line is the end."""
-    try:
-        for line in sys.stdin.buffer:
-            lines.put(line.decode(errors="replace"))
-    finally:
-        lines.put("")
-
-
 def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):  # systemd signals all processes of a service
         signal.signal(number, signal.SIG_IGN)
     if sys.platform != "win32" and os.fork():  # an application may wait for all its children, or kill them
         os._exit(0)
-    pid, descriptor, has_parent = map(int, sys.argv[1:])
-    keeper = Keeper(pid, bool(has_parent), map_flags(pid, descriptor))
-    lines: SimpleQueue[str] = SimpleQueue()
-    threading.Thread(target=_read_pipe, args=[lines], daemon=True).start()
-    while True:
-        try:
-            line = lines.get(timeout=TICK_S)
-        except Empty:
-            keeper.tick()
-            continue
-        if not line:
-            break
-        keeper.read(line)
+    pid, descriptor, limits_s, idle_limit_s = map(json.loads, sys.argv[1:])
+    keeper = Keeper(pid, map_signs(pid, descriptor, len(limits_s)), limits_s, idle_limit_s)
+    reader = threading.Thread(target=keeper.read_input, daemon=True)  # Windows cannot wait for a pipe with a timeout
+    reader.start()
+    while reader.is_alive():
+        keeper.tick()
+        reader.join(TICK_S)
     keeper.report_end()
     keeper.end_children()
 

@@ -9,15 +9,15 @@ from typing import Any
 from chronik._kafka.sharing import Verdict
 from chronik._topics.calls import CallState
 from chronik._topics.failures import decide
-from chronik._topics.processes.rules import LAST_STEPS_S
+from chronik._topics.processes.rules import EXIT_S, LAST_STEPS_S
 from chronik._topics.worker import Worker
 
-GONE_S = LAST_STEPS_S + 1
+GONE_S = LAST_STEPS_S + EXIT_S + 1
 """The jobs are due again when the process and its children have ended, so that no retry overlaps a call."""
 
 
 def give_last_verdicts(workers: Sequence[Worker], blocking: asyncio.Task[Any] | None = None) -> None:
-    """Fail the calls that have passed their timeout, and the one of the task `blocking`. The others lose no attempt. Exit right after it."""
+    """Fail the calls that have passed their timeout, and the one of the task `blocking`. The others lose no attempt. Exit within `EXIT_S`."""
     busy = [(worker, worker.consumer) for worker in workers if worker.consumer is not None and worker.timeouts.unfinished()]
     for worker, consumer in busy:
         for call in worker.timeouts.unfinished():

@@ -1,4 +1,4 @@
-"""The parent: runs N worker processes until a signal arrives, replaces those that die, freeze or retire, and answers the probes for all.
+"""The parent: runs N worker processes until a signal arrives, replaces those that die or retire, and answers the probes for all.
 
 It has no event loop. Its main thread looks at the processes in ticks, and a signal handler only notes the signal.
 """
@@ -12,6 +12,7 @@ import signal
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
@@ -23,15 +24,13 @@ from chronik._topics.port import Probes, open_ports
 from chronik._topics.processes import totals
 from chronik._topics.processes.children import DEATHS_REPORTED, STABLE_S, Child, Place
 from chronik._topics.processes.logs import set_up_log
-from chronik._topics.processes.rules import FAILED, stop_signals
+from chronik._topics.processes.rules import FAILED, FROZEN_S, SLOW_START_S, stop_signals
 from chronik._topics.reloading import Sources
 
 log = logging.getLogger("chronik")
 TICK_S = 0.25
 SILENT_S = 5.0
 """A process that has sent no status for this time is unhealthy."""
-FROZEN_S = 30.0
-"""After this time it loses its place. It is not killed, because a call may have the right to hold the GIL; its keeper judges that."""
 RELOAD_DRAIN_S = 5.0
 CRASH_NOTES_MAX = 100
 
@@ -63,22 +62,25 @@ class Parent:
         """The old code still runs, and the new one waits for its end."""
         self._has_started = False
         """A process has begun to take values. Until then, a failure is a mistake in the command or the application."""
+        self._start_s_max = 0.0
         self._exit_code: int | None = None
         """It is set from the stop on."""
         self._signals: list[int] = []
         self._echoes = Echoes()
         self._crashes: dict[str, str] = {}
         """Where processes have died, by the job that was under suspicion."""
+        self._deaths: deque[str] = deque(maxlen=CRASH_NOTES_MAX)
+        """The application's logging has yet to get these."""
         self._ended_counters: list[str] = []
         self._replacements = {"died": 0, "retired": 0}
         self._lock = threading.Lock()
-        """The threads of the probes and of the links take it to read `_children` and what belongs to them."""
+        """The threads of the probes take it to read `_children` and what belongs to them."""
 
     def run(self) -> int:
         """Return the exit code. Raises TopicError if a port is in use."""
         for number in stop_signals(with_hangup=True):
             signal.signal(number, self._note_signal)
-        open_ports(self._arguments, Probes(self._metrics, self._relay_gauges, self._health_problem, live_problem=lambda: None))
+        open_ports(self._arguments, Probes(self._metrics, self._relay_gauges, self._health_problem, self._live_problem))
         while self._exit_code is None or self._children:
             self._tick()
             time.sleep(TICK_S)
@@ -106,6 +108,8 @@ class Parent:
         self._is_reloading &= bool(self._children)
         for place in self._places:
             self._maybe_fill(place)
+        while self._deaths and (working := self._working_child()):
+            working.order(death=self._deaths.popleft())
         if os.getpid() == 1:
             self._reap_orphans()
 
@@ -139,43 +143,41 @@ class Parent:
             self._stop_all(self._drain_s())
 
     def _watch(self, place: Place, child: Child) -> None:
-        """Free the place if its process is leaving or hangs. One that has just ended is watched once more, for its last status."""
+        """Free the place if its process is leaving. One that has just ended is watched once more, for its last status."""
         child.count_time(TICK_S)
-        self._has_started |= child.has_started
+        if child.has_started:
+            self._has_started = True
+            self._start_s_max = max(self._start_s_max, child.starting_s)
+            place.failed_starts = 0
+        elif child.starting_s == SLOW_START_S:
+            log.warning("%s has not finished its imports and lifespans in %.0f s", _sentence(child.name), SLOW_START_S)
         if child.worked_s >= STABLE_S:
             place.deaths = 0
-        may_be_debugged = self._sources is not None
-        if child.status["is_leaving"] or (not may_be_debugged and self._maybe_stop_hanging(place, child)):
+        is_replaced = child.status["is_large"] and self._has_room(sum(one.child is None for one in self._places) + 1)
+        if is_replaced:
+            child.stop(None)
+        if is_replaced or child.status["is_leaving"]:
             place.child = None
             self._replacements["retired"] += 1
 
-    def _maybe_stop_hanging(self, place: Place, child: Child) -> bool:
-        if child.silent_s >= FROZEN_S:
-            log.warning("Replacing %s, which has not answered for %.0f s", child.name, child.silent_s)
-            child.stop(None)
-            return True
-        if child.starting_s >= place.start_limit_s:
-            place.slow_starts += 1
-            log.error("Replacing %s, which has not started in %.0f s; the next has %.0f s", child.name, child.starting_s, place.start_limit_s)
-            child.stop(0)
-            return True
-        return False
+    def _has_room(self, count: int) -> bool:
+        return len(self._children) + count <= 2 * len(self._places)
 
     def _maybe_fill(self, place: Place) -> None:
         is_due = place.child is None and monotonic() >= place.start_at_s
-        has_room = len(self._children) < 2 * len(self._places)
-        if not is_due or not has_room or self._is_reloading or self._exit_code is not None:
+        if not is_due or not self._has_room(1) or self._is_reloading or self._exit_code is not None:
             return
         try:
-            child = Child(self._words, self._spread_crashes)
+            child = Child(self._words)
         except OSError as error:
+            place.failed_starts += 1
             self._notice_death(place, f"no process can be started: {error}", FAILED)
             return
         log.info("Started %s", child.name)
         with self._lock:
             place.child = child
             self._children.append(child)
-            child.order(crashes=self._crashes)
+        child.order(crashes=self._crashes)
 
     def _notice_end(self, child: Child) -> None:
         code = child.process.returncode
@@ -183,8 +185,11 @@ class Parent:
         with self._lock:
             self._children.remove(child)
             self._ended_counters = totals.combined([self._ended_counters, totals.counters(child.status["metrics"])])
+        if code != 0 and child.has_started:
+            self._report_crash(child)
         if place is not None:
             place.child = None
+            place.failed_starts += not child.has_started
             self._notice_death(place, child.describe_end(), code if code > 0 else FAILED)
         elif code != 0 and child.has_started:
             log.warning("While it was stopping, %s", child.describe_end())
@@ -205,11 +210,12 @@ class Parent:
             self._exit_code = code
             self._stop_all(0)
 
-    def _spread_crashes(self, crashes: dict[str, str]) -> None:
-        with self._lock:
-            self._crashes = dict(list((self._crashes | crashes).items())[-CRASH_NOTES_MAX:])
-            for child in self._children:
-                child.order(crashes=self._crashes)
+    def _report_crash(self, child: Child) -> None:
+        self._deaths.append(f"{child.describe_end()}\n{child.crash}".rstrip())
+        if child.crash and child.suspect is not None:
+            self._crashes = dict([*self._crashes.items(), (child.suspect, child.crash)][-CRASH_NOTES_MAX:])
+            for other in self._children:
+                other.order(crashes=self._crashes)
 
     def _reap_orphans(self) -> None:
         """The first process of a container inherits keepers and the children of handlers. They would stay as zombies."""
@@ -220,7 +226,23 @@ class Parent:
             while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) and ended.si_pid not in own:
                 os.waitpid(ended.si_pid, 0)
 
+    def _working_child(self) -> Child | None:
+        children = [place.child for place in self._places]
+        return next((one for one in children if one is not None and one.has_started and one.silent_s < SILENT_S), None)
+
     # The probes, on their own threads
+
+    def _live_problem(self) -> str | None:
+        """Describe what the parent cannot mend. A start may take twice as long as the slowest that has succeeded, and some minutes more."""
+        children = [place.child for place in self._places]
+        for place, child in zip(self._places, children, strict=False):
+            if place.failed_starts >= DEATHS_REPORTED:
+                return f"{place.failed_starts} processes in a row could not start; the last time, {place.last_death}"
+            if self._has_started and child is not None and not child.has_started and child.starting_s > 2 * self._start_s_max + FROZEN_S:
+                return f"{child.name} has not started in {child.starting_s:.0f} s"
+        if all(child is not None and child.silent_s >= FROZEN_S for child in children):
+            return f"no process has answered for {FROZEN_S:.0f} s"
+        return None
 
     def _health_problem(self) -> str | None:
         return next(filter(None, map(self._problem_of, self._places)), None)
@@ -248,8 +270,7 @@ class Parent:
 
     def _relay_gauges(self) -> list[str]:
         """Ask one process, because each has a relay that reads the same database."""
-        children = [place.child for place in self._places]
-        child = next((one for one in children if one is not None and one.has_started and one.silent_s < SILENT_S), None)
+        child = self._working_child()
         if child is None or self._arguments.outbox is None:
             return []
         return child.scrape()

@@ -10,6 +10,10 @@ EXIT_S = 5.0
 """After the drain, a process has so long to give its jobs back and to clean up. Then it ends, whatever still runs."""
 LAST_STEPS_S = 2.0
 """A process that ends with running calls has so long to deliver their verdicts."""
+SLOW_START_S = 30.0
+"""A start that takes so long gets a warning."""
+FROZEN_S = 180.0
+"""Unless timeouts bind, a process ends only after so long without a sign of life."""
 
 
 def stop_signals(with_hangup: bool) -> list[int]:

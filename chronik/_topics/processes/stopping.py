@@ -16,6 +16,7 @@ from typing import NoReturn
 
 from chronik._clock import monotonic
 from chronik._echoes import Echoes
+from chronik._topics.processes.native import pause, run_at_most, start_thread
 from chronik._topics.processes.rules import EXIT_S, FAILED, LAST_STEPS_S
 
 log = logging.getLogger("chronik")
@@ -39,12 +40,16 @@ class Stop:
         self._cancel_start: Callable[[], object] | None = None
         self._echoes = Echoes()
         self._exiting = threading.Lock()
+        if os.getpid() == 1:  # the first process of a container gets no signal for which it has no handler
+            signal.signal(signal.SIGTERM, self._receive)
 
     def listen(self, numbers: Sequence[int]) -> None:
         """The children of a handler get the earlier handlers back, because multiprocessing ends them with SIGTERM."""
         self._has_begun = True
         for number in numbers:
             before = signal.signal(number, self._receive)
+            if before == self._receive:
+                before = signal.SIG_DFL
             if hasattr(os, "register_at_fork"):
                 os.register_at_fork(after_in_child=partial(signal.signal, number, before))
 
@@ -74,6 +79,12 @@ class Stop:
             cancel_start()
             self.exit_in(EXIT_S)
 
+    def retire(self, reason: str) -> None:
+        """Ask for a successor. The calls may take their time."""
+        if not self.is_requested:
+            log.warning("This process takes no more values, and is replaced: %s", reason)
+            self.request(None)
+
     def limit_drain(self, drain_s: float | None) -> None:
         if drain_s is not None:
             self.drain_ends_s = min(self.drain_ends_s, monotonic() + drain_s)
@@ -84,20 +95,24 @@ class Stop:
         code = 0 if self.is_requested else FAILED
 
         def exit_late() -> None:
+            pause(seconds)
             self.last_steps.insert(0, partial(log.warning, "Exiting, although some work has not ended"))
             self.exit(code)
 
-        timer = threading.Timer(seconds, exit_late)
-        timer.daemon = True
-        timer.start()
+        start_thread(exit_late)
+
+    def leave_calls(self) -> None:
+        """Settle the calls that still run. Python may then exit without them, and run the application's `atexit` hooks."""
+        with self._exiting:
+            run_at_most(LAST_STEPS_S, self._take_last_steps)
+            self.settle_calls = None
+        self.exit_in(EXIT_S)
 
     def exit(self, code: int) -> NoReturn:
         """End the process after its last steps, which may hang on a lock or on the cluster."""
         self._exiting.acquire()
         try:
-            steps = threading.Thread(target=self._take_last_steps, daemon=True)
-            steps.start()
-            steps.join(LAST_STEPS_S)
+            run_at_most(LAST_STEPS_S, self._take_last_steps)
         finally:
             os._exit(code)
 
@@ -106,6 +121,8 @@ class Stop:
             step()
         if self.settle_calls is not None:
             self.settle_calls()
+        if "sentry_sdk" in sys.modules:
+            sys.modules["sentry_sdk"].flush()
 
     def _receive(self, number: int, _frame: object) -> None:
         if not self._echoes.is_new_request():

@@ -1,6 +1,5 @@
 """The rules of the keeper and the parent of `chronik run`, without processes."""
 
-import json
 import subprocess
 import sys
 
@@ -9,48 +8,52 @@ import pytest
 from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Ending
+from chronik._topics.calling import PULSE
 from chronik._topics.processes import keeper, totals
 from chronik._topics.processes.children import BACKOFF_S_MAX, Place
+from chronik._topics.processes.guard import GRACE_S, limit_s
+from chronik._topics.processes.rules import FROZEN_S
 
-HANDLERS = {"quick": 3, "slow": 30, "untimed": None}
+HANDLERS = {"quick": 3, "slow": 30, "hourly": 3600, "untimed": None}
 NEVER = None
 
 
-def frozen_s(monkeypatch, busy, has_parent=False, is_exempt=False):
-    """After how long without a beat the keeper ends a process, less its grace."""
+def frozen_s(monkeypatch, busy, is_binding, is_stopped=False):
+    """After how long without a pulse the keeper ends a process."""
     signals = []
     monkeypatch.setattr(keeper, "descendants", lambda pid: [])
     monkeypatch.setattr(keeper, "_maybe_signal", lambda pid, number: signals.append(number))
-    monkeypatch.setattr(keeper, "_is_stopped", lambda pid: False)
-    one = keeper.Keeper(0, has_parent, [name in busy for name in HANDLERS])
-    one.read(json.dumps({"timeouts_s": list(HANDLERS.values())}))
-    for _ in range(3):  # the silences before a beat do not add up
+    monkeypatch.setattr(keeper, "_is_stopped", lambda pid: is_stopped)
+    signs = bytearray(byte for name in HANDLERS for byte in (name in busy, 0))
+    one = keeper.Keeper(0, signs, [limit_s(timeout_s, is_binding) for timeout_s in HANDLERS.values()], FROZEN_S)
+    for _ in range(3):  # the silences before a pulse do not add up
         one.tick()
-    one.read(json.dumps({"is_exempt": is_exempt}))
-    for ticks in range(1, 1000):
+    signs[PULSE] = 1
+    for ticks in range(10_000):
         one.tick()
         if signals:
-            return ticks * keeper.TICK_S - keeper.GRACE_S
+            return ticks * keeper.TICK_S
     return NEVER
 
 
 @pytest.mark.parametrize(
-    ("busy", "has_parent", "expected_s"),
+    ("busy", "binding_s", "otherwise_s"),
     [
-        (["quick"], False, 3),
-        (["quick", "slow"], False, 30),
-        (["untimed"], False, NEVER),
-        ([], False, NEVER),
-        (["untimed", "quick"], False, keeper.UNTIMED_S),
-        (["untimed"], True, keeper.UNTIMED_S),
+        (["quick"], 3 + GRACE_S, FROZEN_S),
+        (["quick", "slow"], 30 + GRACE_S, FROZEN_S),
+        (["quick", "hourly"], 3600 + GRACE_S, 3600 + GRACE_S),
+        ([], FROZEN_S, FROZEN_S),
+        (["untimed"], NEVER, NEVER),
+        (["untimed", "quick"], NEVER, NEVER),
     ],
 )
-def test_a_frozen_process_ends_when_each_running_call_has_passed_its_timeout(monkeypatch, busy, has_parent, expected_s):
-    assert frozen_s(monkeypatch, busy, has_parent) == expected_s
+def test_a_frozen_process_ends_only_when_each_running_call_has_passed_its_timeout(monkeypatch, busy, binding_s, otherwise_s):
+    assert frozen_s(monkeypatch, busy, is_binding=True) == binding_s
+    assert frozen_s(monkeypatch, busy, is_binding=False) == otherwise_s
 
 
-def test_a_process_in_a_debugger_is_never_ended(monkeypatch):
-    assert frozen_s(monkeypatch, ["quick"], has_parent=True, is_exempt=True) is NEVER
+def test_a_stopped_process_is_never_ended(monkeypatch):
+    assert frozen_s(monkeypatch, ["quick"], is_binding=True, is_stopped=True) is NEVER
 
 
 @pytest.mark.parametrize("has_lists", [keeper.HAS_CHILD_LISTS, False], ids=["own way", "ps"])
