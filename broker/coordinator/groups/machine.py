@@ -143,8 +143,18 @@ class GroupsMachine:
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
         self.state = GroupsState()
         self.rebalancer = Rebalancer(config, GroupContext(clock, wall_time_ms, new_id, self._later, memory), self._stored)
-        surroundings = Surroundings(clock, wall_time_ms, new_id, image, {} if settings is None else settings, self._check_growth, self._check_memory)
-        self.managed = ManagedGroups(list(self._kinds), surroundings, self.state, self.rebalancer, lambda: self.shard)
+        surroundings = Surroundings(
+            clock,
+            wall_time_ms,
+            new_id,
+            image,
+            {} if settings is None else settings,
+            self._check_growth,
+            self._check_memory,
+            self._passed_ms,
+            submit=lambda group, action, settled: self.managed.submit(group, action, settled),
+        )
+        self.managed: ManagedGroups = ManagedGroups(list(self._kinds), surroundings, self.state, self.rebalancer, lambda: self.shard)
         self._deleter = Deleter(self.state, self.find)
         limit = SizeLimit(STATE_BYTES_MAX, lambda: self.state.size_bytes + self.shard.coming_bytes, clock)
         self.offsets = OffsetManager(config, self.state, self.find, limit, has_room)

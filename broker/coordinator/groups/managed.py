@@ -175,6 +175,25 @@ class ManagedGroups:
 
         self._shard().submit(group_id, operation, applied, refused, shared=True, request_bytes=request_bytes)
 
+    def submit(self, group: ManagedGroup, action: Callable[[], None], settled: Callable[[], None]) -> None:
+        """Run an operation of a group's own. Call `settled` when its records are applied, or when it was refused before it began.
+
+        If its records are lost, this object of the group never hears of it, and is replaced.
+        """
+        has_begun = False
+
+        def operation(current: ManagedGroup) -> None:
+            nonlocal has_begun
+            if current is group:
+                has_begun = True
+                action()
+
+        def failed(_: KafkaError) -> None:
+            if not has_begun:
+                settled()
+
+        self.run(type(group), group.group_id, operation, lambda _: settled(), failed)
+
     def _growth_bytes(self, group_id: str, records: Sequence[Write]) -> int:
         stored = self._stored(group_id)
         return sum(max(0, len(value or b"") - len(stored[key])) if key in stored else len(key) + len(value or b"") for key, value, _ in records)

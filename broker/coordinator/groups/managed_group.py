@@ -35,6 +35,10 @@ class Surroundings(NamedTuple):
     """(group id, bytes). Raises KafkaError if the group's records may not grow by that much."""
     check_memory: Callable[[str, int], None]
     """The same for `ManagedGroup.memory_bytes`."""
+    passed_ms: Callable[[], int]
+    """See `ClusterTime`."""
+    submit: Callable[[ManagedGroup, Callable[[], None], Callable[[], None]], None]
+    """See `ManagedGroups.submit`."""
 
 
 class StoredRecord(NamedTuple):

@@ -52,4 +52,4 @@ class TokenRequests:
         limits = self._context.settings(request.group).limits.of(request.topic)
         if limits.rate is None:
             return TokenGrant(0, PAUSE_MS_MIN)  # one of the two nodes has yet to hear of a change
-        return group.rate_limiter(limits.rate_topic).ask(request.partition_id, request.jobs, limits.rate, self._context.clock.now_ms())
+        return group.rates.ask(limits.rate_topic, request.partition_id, request.jobs, limits.rate)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter, deque
 
+from broker.coordinator.groups.share.rates import SLOW_INTERVAL_MS
+from broker.shares.base.peers import TIMEOUT_MS
 from broker.shares.rates.lease import ANSWER_MS_MAX
 from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE, Rate
 from tests.simulation.invariants import Broken
@@ -23,6 +25,13 @@ LATE_S = (ANSWER_MS_MAX + 200) / 1000
 BURSTING = Rate(90, 6_000, 45)
 WORK_US, REST_US = 5 * SECOND_US, 6 * SECOND_US
 """With a burst, all members work and rest in turns. A rest is long enough to save the whole burst."""
+SLOW_PERIOD_US = 1000 * SLOW_INTERVAL_MS
+"""The period of the slow rate, which allows one job."""
+SLOW_LATE_S = (TIMEOUT_MS + 200) / 1000
+"""The `LATE_S` of the slow rate during faults."""
+SLOW_JOBS = 3
+SLOW_PERIODS_MAX = 15
+"""The time in which `SLOW_JOBS` must begin while only the coordinator changes. A change can cost a token."""
 PASSES_MAX = 3 * KEYS * PLACES
 """New records of other keys that may pass one whose key has room: two rounds, and the records that were ready before."""
 RULES = ({KEY_CONCURRENCY: str(PLACES)}, {KEY_LATEST: "true"}, {"share.key.order.enable": "true"}, {})
@@ -92,9 +101,9 @@ class LimitedDeliveries(Deliveries):
 
 
 class LimitedCluster(OrderedCluster):
-    """The seed chooses the rule for keys, and every fifth has no rate. Of the others, every third has a burst.
+    """The seed chooses the rule for keys, and every fifth has no rate. Of the others, every seventh has a slow one, and every third a burst.
 
-    The rate is lifted after the faults, so that the queues get empty.
+    The rate is lifted after the faults, so that the queues get empty. A slow one first has to outlast many short-lived coordinators.
     """
 
     new_deliveries = LimitedDeliveries
@@ -103,13 +112,21 @@ class LimitedCluster(OrderedCluster):
         self.rule = RULES[seed % len(RULES)]
         self.has_rate = seed % 5 != 4
         self.rate = JOBS_PER_S[seed % 2]
-        self.has_burst = self.has_rate and seed % 3 == 2
-        text = f"{BURSTING.jobs}/{BURSTING.period_ms // 1000}s/burst{BURSTING.burst}" if self.has_burst else f"{self.rate}/s"
-        self.group_settings = GROUP | self.rule | ({RATE: text} if self.has_rate else {})
+        self.is_slow = self.has_rate and seed % 7 == 6
+        self.has_burst = self.has_rate and not self.is_slow and seed % 3 == 2
+        self.group_settings = GROUP | self.rule | ({RATE: self._rate_text()} if self.has_rate else {})
+        self._next_slow_job_us = 0
         self._begun_us = deque()
         self._burst_turn = -1
         super().__init__(seed, **options)
         self.pace_us = 80_000
+
+    def _rate_text(self):
+        if self.is_slow:
+            return f"1/{SLOW_PERIOD_US // SECOND_US}s"
+        if self.has_burst:
+            return f"{BURSTING.jobs}/{BURSTING.period_ms // 1000}s/burst{BURSTING.burst}"
+        return f"{self.rate}/s"
 
     def key_of(self, value):
         return _key_of(value)
@@ -120,6 +137,9 @@ class LimitedCluster(OrderedCluster):
         return WORK_US + REST_US - place_us if is_resting else 0
 
     def count_for_rate(self, now_us):
+        if self.is_slow:
+            self._count_for_slow_rate(now_us)
+            return
         if not self.has_rate or self.healing:
             return
         self._begun_us.append(now_us)
@@ -131,6 +151,13 @@ class LimitedCluster(OrderedCluster):
         self.counts["rate_reached"] += len(self._begun_us) > 0.9 * self.rate * SPAN_S
         if len(self._begun_us) > self.rate * (SPAN_S + LATE_S) + 1:
             raise Broken(f"RatePassed: {len(self._begun_us)} deliveries in {SPAN_S} s")
+
+    def _count_for_slow_rate(self, now_us):
+        if now_us < self._next_slow_job_us:
+            raise Broken(f"RatePassed: a job of the slow rate is {(self._next_slow_job_us - now_us) // 1000} ms early")
+        late_s = LATE_S if self.healing else SLOW_LATE_S
+        self._next_slow_job_us = now_us + SLOW_PERIOD_US - late_s * SECOND_US
+        self.counts["slow_job"] += 1
 
     def _count_for_burst(self, now_us):
         """The deliveries of a period less `LATE_S` were all granted within one period, so the rate holds for them without a margin."""
@@ -155,7 +182,25 @@ class LimitedCluster(OrderedCluster):
 
     def _heal(self):
         super()._heal()
+        if self.is_slow:
+            self._outlast_coordinators()
+            self.is_slow = False
+            super()._heal()
         self._lift_rate()
+
+    def _outlast_coordinators(self):
+        """Kill each coordinator within a period, until enough jobs have begun."""
+        wanted = self.counts["slow_job"] + SLOW_JOBS
+        end_us = self.scheduler.now_us + SLOW_PERIODS_MAX * SLOW_PERIOD_US
+        while self.counts["slow_job"] < wanted:
+            if self.scheduler.now_us > end_us:
+                raise Broken(f"RateStarves: fewer than {SLOW_JOBS} jobs have begun in {SLOW_PERIODS_MAX} periods")
+            term_us = self.random.randrange(SECOND_US, SLOW_PERIOD_US)
+            self.scheduler.run_until(self.scheduler.now_us + term_us)
+            for process in self.nodes.values():
+                if process.serving and self.coordinator in process.groups and process.groups[self.coordinator].serving:
+                    self.counts["killed_under_slow_rate"] += 1
+                    self.events._kill(process)
 
     def _lift_rate(self):
         limited = [one for one in self.nodes.values() if not one.serving or one.image.group_configs.get("g", {}).get(RATE) != "none"]

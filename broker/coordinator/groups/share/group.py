@@ -14,7 +14,7 @@ from typing import NamedTuple
 from broker.coordinator.groups.managed_group import ManagedGroup, Schedule, StoredRecord, Surroundings
 from broker.coordinator.groups.records import ManagedKey, managed_record
 from broker.coordinator.groups.share.member import Assignment, ShareMember, Subscription
-from broker.coordinator.groups.share.rate_limiter import RateLimiter
+from broker.coordinator.groups.share.rates import GroupRates
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
 from broker.metadata.image import TopicImage
@@ -30,7 +30,8 @@ _SUBSCRIPTION, _EPOCH, _ASSIGNMENT, _TOPICS = 10, 11, 14, 15
 _RESET_TAG = 10_000
 """Our field of a topic in `_TOPICS`, far from those that Kafka may add."""
 _USED_TAG = 10_000
-"""Our field of `_EPOCH`."""
+_QUIET_TAG = 10_001
+"""Our fields of `_EPOCH`."""
 
 
 class Heartbeat(NamedTuple):
@@ -78,11 +79,9 @@ class ShareGroup(ManagedGroup):
         """A member has last joined or left, or an operator has set offsets, at this wall time. It is 0 if an earlier release has stored the group."""
         self._memory_bytes = 0
         self._subscribers: dict[str, list[str]] = {}  # sorted member ids by topic
-        self._rate_limiters: dict[str, RateLimiter] = {}
-        self._loaded_ms: int | None = None
+        self.rates = GroupRates(self, self._write_epoch)
 
     def load(self, records: Iterable[StoredRecord]) -> None:
-        self._loaded_ms = self.surroundings.clock.now_ms()
         for record_type, member_id, value in records:
             if record_type == _SUBSCRIPTION:
                 self._subscribe(member_id, Subscription.decode(value))
@@ -113,12 +112,6 @@ class ShareGroup(ManagedGroup):
 
     def memory_bytes(self) -> int:
         return self._memory_bytes
-
-    def rate_limiter(self, topic: str) -> RateLimiter:
-        """That of the rate for one topic, or with "" that of the whole group."""
-        if topic not in self._rate_limiters:
-            self._rate_limiters[topic] = RateLimiter(self._loaded_ms)
-        return self._rate_limiters[topic]
 
     def _setting(self, name: str) -> int:
         return GroupSettings(self.surroundings.image().group_configs.get(self.group_id), self.surroundings.settings).number(name)
@@ -206,19 +199,29 @@ class ShareGroup(ManagedGroup):
         """Store the epoch with the present time, from which an empty group begins to expire."""
         if is_finalized(self.surroundings.image(), RELEASE_0_7):
             self.used_ms = self.surroundings.wall_time_ms()
-        used = Writer()
-        used.int64(self.used_ms)
+        self._write_epoch()
+
+    def _write_epoch(self) -> None:
+        tags: dict[int, Writer] = {}
+        if self.used_ms:
+            tags[_USED_TAG] = Writer()
+            tags[_USED_TAG].int64(self.used_ms)
+        quiet_times = self.rates.encode()
+        if quiet_times is not None:
+            tags[_QUIET_TAG] = quiet_times
         value = Writer()
         value.int32(self.epoch)
         value.int64(0)  # Kafka's hash of the topics
-        value.tags({_USED_TAG: used} if self.used_ms else None)
+        value.tags(tags)
         self.write(_EPOCH, None, value)
 
     def _load_epoch(self, value: Reader) -> None:
         self.epoch = value.int32()
         value.int64()
-        used = value.tags().get(_USED_TAG)
+        tags = value.tags()
+        used = tags.get(_USED_TAG)
         self.used_ms = 0 if used is None else Reader(used, flexible=True).int64()
+        self.rates.load(tags.get(_QUIET_TAG))
 
     # Topics and offsets
 

@@ -31,6 +31,8 @@ class RateLimiter:
     def __init__(self, inherited_ms: int | None) -> None:
         """Another coordinator may have made grants until `inherited_ms`. That is None for a new group, whose first job need not wait."""
         self._bucket = TokenBucket(inherited_ms)
+        self._granted_ms = inherited_ms
+        """The latest time at which any coordinator may have made a grant."""
         self._askers: dict[bytes, None] = {}
         """These partitions have wanted more than they got. The one that has waited longest comes first."""
         self._passed_ms: int | None = None
@@ -40,9 +42,8 @@ class RateLimiter:
         self._recent_jobs = 0
 
     def ask(self, partition_id: bytes, wanted: int, rate: Rate, now_ms: int) -> TokenGrant:
-        self._advance(rate, now_ms)
+        available = self.available(rate, now_ms)
         self._askers.setdefault(partition_id)
-        available = min(int(self._bucket.tokens), rate.jobs - self._recent_jobs)
         if available > 0 and self._is_preceded(partition_id, available, now_ms):
             return TokenGrant(0, PAUSE_MS_MIN)
         jobs = 0
@@ -53,6 +54,15 @@ class RateLimiter:
             return TokenGrant(jobs, 0)
         self._askers.setdefault(partition_id)
         return TokenGrant(jobs, self._pause_ms(partition_id, rate))
+
+    def available(self, rate: Rate, now_ms: int) -> int:
+        """Return how many jobs the rate allows now."""
+        self._advance(rate, now_ms)
+        return min(int(self._bucket.tokens), rate.jobs - self._recent_jobs)
+
+    def quiet_ms(self, now_ms: int) -> int:
+        """Return for how long no coordinator can have made a grant."""
+        return 0 if self._granted_ms is None else now_ms - self._granted_ms
 
     def _advance(self, rate: Rate, now_ms: int) -> None:
         self._bucket.refill(rate, now_ms)
@@ -76,6 +86,7 @@ class RateLimiter:
     def _spend(self, partition_id: bytes, jobs: int, rate: Rate, now_ms: int) -> None:
         del self._askers[partition_id]
         self._passed_ms = None
+        self._granted_ms = now_ms
         slice_ms = min(rate.period_ms // SLICES, PAUSE_MS_MAX)
         self._bucket.spend(jobs, now_ms, slice_ms)
         self._recent_jobs += jobs
