@@ -151,12 +151,15 @@ class Joining:
         logger.warning("the damaged log of %s is replaced by an empty one, which follows the leader", META_TOPIC)
         return BootstrapResult(identity, answer.voters, answer.learners)
 
-    async def watch_meta(self, member: Member, restart: Callable[[], None]) -> None:
-        """Restart the node when its log of `__meta` is damaged and a leader has granted a new replica. The log is replaced only at a start."""
+    async def watch_meta(self, member: Member, has_sound_source: Callable[[], bool], restart: Callable[[], None]) -> None:
+        """Restart the node when its log of `__meta` is damaged and a leader has granted a new replica. The log is replaced only at a start.
+
+        A log with old damage still works. So it is given up only if `has_sound_source`: a leader with such damage would lose its own log, too.
+        """
         group = member.meta_group
         while not group.log.quarantined:
             await self._pause(META_CHECK_S)
-            if self._progress.old_meta_damage and member.scrubbing.may_quarantine(group):
+            if self._progress.old_meta_damage and has_sound_source() and member.scrubbing.may_quarantine(group):
                 member.driver.elections.quarantine(group, DamageError(self._progress.old_meta_damage))
         damaged = self._meta_generation(member.identity, group.log)
         members = self._members_without_seeds(group.log)

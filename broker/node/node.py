@@ -184,7 +184,7 @@ class Node:
         member = Member(base, joining.create_meta(found), self.health.short_of_disk, lambda: self.health.unfit)
         jump = None if seeds_remember else TermJump(base, member, recovered)
         self._take_part(joining, member)
-        base.tasks.spawn(joining.watch_meta(member, self.restart.set), essential=True)
+        base.tasks.spawn(joining.watch_meta(member, self.health.has_sound_meta_source, self.restart.set), essential=True)
         progress.stage = "catching_up"
         if jump is not None:
             await jump.maybe_call_off()

@@ -1,6 +1,7 @@
 """A node with damaged metadata repairs itself whenever a majority of the others returns."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -13,10 +14,11 @@ from wal.settings import BLOCK_BYTES
 
 
 class LateRepair(Damaged):
-    def __init__(self):
-        super().__init__(seed=1)
+    def __init__(self, seed=1):
+        super().__init__(seed=seed)
         self.seeds = (1, 2, 3)
         self.sick = self.nodes[1]
+        self.reporting = set()
 
     def quarantine(self):
         meta = self.sick.groups[META_GROUP]
@@ -34,10 +36,24 @@ class LateRepair(Damaged):
     def problems(self):
         return {problem.code: problem for problem in self.sick.node.health.problems()}
 
+    def exchange_reports(self):
+        """Real nodes do that with their periodic health check."""
+        for process in self.nodes.values():
+            if process.serving:
+                neighbours = process.node.health.neighbours
+                if neighbours not in self.reporting:
+                    self.reporting.add(neighbours)
+                    process.clock.run(neighbours.serve)
+                process.clock.run(partial(neighbours.run, process.clock.now_ms()))
+
+    def asks_for_restart(self):
+        self.exchange_reports()
+        return self.sick.node.restart.is_set()
+
     def restart_on_request(self):
         """As `cli.start` does it."""
         damaged = self.sick.groups[META_GROUP].core.replica
-        self._wait("the node asks for its restart", self.sick.node.restart.is_set, REBUILT_US)
+        self._wait("the node asks for its restart", self.asks_for_restart, REBUILT_US)
         self.sick.crash("all")
         self.sick.start()
         self._heal()
@@ -87,4 +103,28 @@ def test_old_damage_waits_until_the_node_is_not_needed_for_a_majority():
         assert cluster.sick.serving
         assert "damaged_segment" in cluster.problems()
         cluster.nodes[3].start()
+        cluster.restart_on_request()
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_old_damage_is_kept_while_the_leader_has_some_too(seed):
+    """That leader would find its own damage while it fills the new replica, and then no majority would be left."""
+    cluster = LateRepair(seed)
+    with cluster._running():
+        processes = cluster.nodes.values()
+        cluster._wait("entries are in segments", lambda: all(one.groups[META_GROUP].log.durable.segments.all() for one in processes))
+        cluster.scheduler.run_until(cluster.scheduler.now_us + 5 * SECOND_US)
+        cluster.crash_all()
+        for number in (1, 2):
+            cluster.nodes[number].files.flip_bit("data/wal/__meta/wal_0_00000001.log", BLOCK_BYTES + 200)
+            cluster.nodes[number].start()
+        cluster.scheduler.run_until(cluster.scheduler.now_us + 40 * SECOND_US)
+        cluster.nodes[3].start()
+        for _ in range(300):  # each node gets its turn
+            cluster.scheduler.run_until(cluster.scheduler.now_us + SECOND_US)
+            cluster.exchange_reports()
+            assert not any(one.groups[META_GROUP].log.quarantined for one in processes if one.serving)
+        leader = next(one for one in processes if one.groups[META_GROUP].serving)
+        assert leader.node.progress.old_meta_damage
+        leader.clock.run(lambda: leader.groups[META_GROUP].transfer_leadership(3))
         cluster.restart_on_request()

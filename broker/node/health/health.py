@@ -134,6 +134,18 @@ class Health:
         leads = group.core.role == Role.LEADER
         return group.leader if leads or (group.core.role == Role.FOLLOWER and member.driver.elections.leader_alive(group)) else -1
 
+    def has_sound_meta_source(self) -> bool:
+        """Return whether the node that would rebuild this node's `__meta` reports no damage: the leader, or else each possible successor."""
+        member = self._progress.member
+        if member is None:
+            return False
+        reports = self.neighbours.reports()
+        sound = {node for node, received in reports.items() if all(problem.code != "damaged_segment" for problem in received.report.problems)}
+        if self.leader_id() != self._base.node_id:
+            return self.leader_id() in sound
+        voters = {node_of(replica) for replica in member.meta_group.core.membership.voters}
+        return voters - {self._base.node_id} <= sound
+
     def followers(self) -> dict[int, Follower]:
         """Members of `__meta` by node id, from its leader. Empty while there is none."""
         leader = self.leader_id()
@@ -286,6 +298,7 @@ class Health:
         if log is not None:
             return [Problem("quarantined", DEGRADED, f"{META_TOPIC}-0 is quarantined: {log.quarantined}", action, node)]
         if self._progress.old_meta_damage:
+            action += ". If the leader of the metadata has such damage too, first move the leadership to a sound node: chronik transfer-leader"
             return [Problem("damaged_segment", DEGRADED, f"an old segment is damaged: {self._progress.old_meta_damage}", action, node)]
         return []
 
