@@ -190,8 +190,11 @@ class TransactionService:
             return
         now_ms = self._parts.wall_time_ms()
 
+        # Without verification, only a higher epoch of the same producer id fences an old instance on the partitions.
+        first_new_id = self._first_new_id if self._verifies() else 0
+
         def run(machine: TransactionMachine, new_id: int) -> Outcome[Answer]:
-            return machine.init_producer(transactional_id, timeout_ms, expected, new_id, now_ms, self._first_new_id)
+            return machine.init_producer(transactional_id, timeout_ms, expected, new_id, now_ms, first_new_id)
 
         self._run(transactional_id, run, done)
 

@@ -258,6 +258,19 @@ def test_a_commit_after_the_timeout_is_fenced(bumps: bool) -> None:
     assert answers == [Answer(ErrorCode.PRODUCER_FENCED)]
 
 
+@pytest.mark.parametrize("verifies", [True, False])
+def test_an_instance_from_before_a_restart_is_fenced_on_its_partitions(verifies: bool) -> None:
+    world = World(3, bumps=False, loss=0)
+    zombie, _ = open_transaction(world)
+    zombie.end(commit=True)
+    for service in world.services.values():
+        service._first_new_id = zombie.producer[0] + 1
+        service._parts = service._parts._replace(settings={**service._parts.settings, "transaction.partition.verification.enable": verifies})
+    successor, _ = open_transaction(world)
+    assert (successor.producer[0] != zombie.producer[0]) == verifies
+    assert zombie.produce(0, "late/0") is ErrorCode.INVALID_PRODUCER_EPOCH
+
+
 def test_markers_are_skipped_only_if_the_controller_confirms_the_deletion() -> None:
     world = World(5, bumps=True, loss=0)
     client = Client(world)
