@@ -15,4 +15,4 @@ QUOTA: Final = 128  # its client has exceeded a quota
 PIECES: Final = 256  # a large response is being encrypted piece by piece
 PIPELINED: Final = 512  # the next request runs alone, and an earlier one that is pipelined has no response yet
 
-STOPS_READING: Final = IN_FLIGHT | WRITE | PRESSURE | CLOSING | MEMORY | QUOTA
+STOPS_READING: Final = IN_FLIGHT | WRITE | PRESSURE | CLOSING | MEMORY | QUOTA | PIPELINED

@@ -119,7 +119,7 @@ class MemoryLimiter:
             last, still, was_queued = before.get(connection, (position, -1, queued))
             still = still + 1 if queued == was_queued and abs(position - last) < held // SLOWEST_SHARE else 0
             self._moved[connection] = position, still, queued
-            if not waits and connection.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT) and incomplete > unread:
+            if not waits and connection.blocked & (blocked_by.PRESSURE | blocked_by.IN_FLIGHT | blocked_by.PIPELINED) and incomplete > unread:
                 continue  # the client cannot send the rest now
             if still >= (WAITING_TICKS if delays and (queued or unread <= share) else 1):
                 stuck.append((held, connection))

@@ -155,6 +155,19 @@ def test_a_request_that_is_not_pipelined_waits_for_all_earlier_ones() -> None:
     assert server.bodies == [b"a", b"b", b"c"]
 
 
+def test_a_disconnect_is_not_noticed_while_a_request_waits_for_a_pipelined_one() -> None:
+    """A client may commit, leave its group and close, all without waiting."""
+    server = Server()
+    server.dispatcher.register([Route(8, "OffsetCommit", (0, 3), NEVER_FLEXIBLE, server.take, pipelined=True, administrative=False)])
+    client = server.client()
+    client.feed(client.frame(8, 1, b"commit") + client.frame(FETCH, 1, b"leave"))
+    assert client.transport.paused
+    server.requests[0].reply(b"")
+    server.clock.turn()
+    assert server.bodies == [b"commit", b"leave"]
+    assert not client.transport.paused
+
+
 UNBLOCKINGS = {
     "a response": (lambda client: client.feed(client.frame(FETCH, 1, b"", 0)), lambda server, client: server.requests[0].reply_nothing()),
     "a request that lets others pass": (

@@ -157,6 +157,20 @@ def test_a_connection_is_not_closed_for_records_ahead_of_a_request_that_waits() 
     assert len(server.requests) == 2
 
 
+def test_a_connection_is_not_closed_for_a_frame_behind_a_request_that_waits_for_its_records() -> None:
+    server, client = short_because_of_the_log()
+    server.budget.account("log").set(0)
+    server.clock.turn()
+    large = client.frame(PRODUCE, 1, bytes(900_000))
+    send_while_read(client, large)
+    server.requests[0].reply(b"")
+    server.clock.turn()
+    send_while_read(client, client.frame(PRODUCE, 1, b"") + client.frame(METADATA, 1, b"") + large)
+    server.budget.account("log").set(60 * MIB)
+    server.clock.advance(60_000)
+    assert not client.transport.closing
+
+
 def test_a_connection_is_not_closed_for_requests_that_the_node_has_not_handled() -> None:
     server = Bounded()
     client = server.client()
