@@ -126,6 +126,8 @@ class ProduceHandler:
                 return
         if records is not None and 2 * len(records) < request.size:
             records = memoryview(bytearray(records))
+        connection = request.connection
+        is_first = request.frame_number == connection.first_produce_frame
         found = self._find(key, index)
         if found is None:
             done(_NO_PARTITION)
@@ -136,9 +138,9 @@ class ProduceHandler:
         elif version < 7 and records[_ATTRIBUTES_LOW_BYTE] & 7 == _ZSTD:
             done(AppendResult(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, message="zstd needs Produce version 7 or later (KIP-110)."))
         elif transactional_id:
-            found.append_transactional(records, body.acks, transactional_id, version >= FIRST_VERSION_ADDS, done, request.connection.peer)
+            found.append_transactional(records, body.acks, transactional_id, version >= FIRST_VERSION_ADDS, done, connection.peer, is_first)
         else:
-            found.append(records, body.acks, done, request.connection.peer)
+            found.append(records, body.acks, done, connection.peer, is_first)
 
     def _refusal(self, request: Request, key: TopicKey, records: memoryview | None, transactional_id: str | None) -> KafkaError | None:
         """The error if ACLs do not allow the client to write these records."""

@@ -115,6 +115,7 @@ class Connection(asyncio.BufferedProtocol):
         "blocked",
         "charge_time",
         "dispatch",
+        "first_produce_frame",
         "frame_limit_bytes",
         "held_bytes",
         "in_flight_bytes",
@@ -162,6 +163,7 @@ class Connection(asyncio.BufferedProtocol):
         self.steady, self.administrative = Share(listener.steady_turns), Share(listener.administrative_turns)
         self.turn_ns = self._used_until_ns = self.received_ns = 0
         self.produces = False
+        self.first_produce_frame = -1
         self.any_order = False
         self.frame_limit_bytes = listener.limits.frame_bytes
         self.software = ("", "")
@@ -330,11 +332,13 @@ class Connection(asyncio.BufferedProtocol):
 
     def received(self, frame: Buffer) -> None:
         """Queue a complete frame, and dispatch what the connection's state allows."""
+        self._received_frames += 1
         if _is_produce(frame):
-            self.produces = True
+            if not self.produces:
+                self.produces = True
+                self.first_produce_frame = self._received_frames
             if self._listener.pressure.paused:
                 self.blocked |= blocked_by.PRESSURE
-        self._received_frames += 1
         self._waiting.append((frame, self._received_frames, self._split_ns))
         self.waiting_bytes += len(frame)
         self._dispatch_waiting()

@@ -52,6 +52,8 @@ class ClientConnection(Protocol):
     """The listener that it came through."""
     received_ns: int
     """When the request that is being handled was received, 0 if it did not have to wait."""
+    first_produce_frame: int
+    """The `Request.frame_number` of its first Produce request."""
     steady: Share
     administrative: Share
     session: Session | None

@@ -108,13 +108,14 @@ class Partition(Protocol):
     @property
     def leader_epoch(self) -> int: ...
 
-    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "") -> None:
+    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "", is_first: bool = False) -> None:
         """Append the batches of one Produce request. `records` must be writable and belongs to the partition from now on.
 
         acks: -1 = committed on a majority (and min.insync.replicas), 1 = flushed on the leader, 0 = `done` is called at once. `done` is called
         exactly once, for errors possibly before `append` returns.
 
-        `connection`: the client's address and port. Call this for the requests of a connection in the order of their arrival.
+        `connection`: the client's address and port. `is_first`: this is its first Produce request. Call this
+        for the requests of a connection in the order of their arrival.
         """
 
     def propose(self, command: Command | MakeCommand, done: CommandDone | None = None) -> None:
@@ -138,7 +139,14 @@ class Partition(Protocol):
         """Note that an injected fault refuses or delays these batches, so that later ones of their producer cannot overtake them."""
 
     def append_transactional(
-        self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None], connection: str = ""
+        self,
+        records: memoryview,
+        acks: int,
+        transactional_id: str,
+        add: bool,
+        done: Callable[[AppendResult], None],
+        connection: str = "",
+        is_first: bool = False,
     ) -> None:
         """Like `append`, after the transaction coordinator has confirmed that the partition belongs to the transaction (KIP-890). `add` adds it."""
 

@@ -25,7 +25,7 @@ from broker.partition.observer import APPLY_BYTES, Observer, join_state, split_s
 from broker.partition.preparing import Preparer
 from broker.partition.producers import PRODUCERS_MAX, ProducerDescription, ProducerTable
 from broker.partition.reading import Reader
-from broker.partition.resends import Resends
+from broker.partition.resends import ANY_NEW_CONNECTION, Resends
 from broker.partition.rolling import ENTRY_OVERHEAD_BYTES, Rolling
 from broker.partition.shares import ShareCommand, ShareLog
 from broker.partition.state import Command, LogStart, PartitionState, StateEncoder, decode_command, decode_state, empty_state
@@ -535,13 +535,13 @@ class Partition:
 
     # broker.partition.api.Partition
 
-    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "") -> None:
+    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "", is_first: bool = False) -> None:
         if self._observer is not None:
             done(_INTERNAL)
             return
-        self._appender.append(records, acks, done, None, False, self._note_arrival(records, acks, connection))
+        self._appender.append(records, acks, done, None, False, self._note_arrival(records, acks, connection, is_first))
 
-    def _note_arrival(self, records: memoryview, acks: int, connection: str) -> bool:
+    def _note_arrival(self, records: memoryview, acks: int, connection: str, is_first: bool) -> bool:
         """Tell `Resends` of a request, before anything can refuse or delay it. Returns whether it is a resend out of sequence."""
         if len(records) < HEADER_BYTES:
             return False
@@ -554,7 +554,11 @@ class Partition:
         if sequence == self._producers.next_sequence(producer_id, epoch):
             self._resends.forget(sender)
             return False
-        return self._resends.note_out_of_sequence(sender, sequence)
+        is_resend = self._resends.note_out_of_sequence(sender, sequence)
+        if is_first:
+            newcomer = (self.group_id, self._group.term, ANY_NEW_CONNECTION, producer_id, epoch)
+            is_resend |= self._resends.note_out_of_sequence(newcomer, sequence)
+        return is_resend
 
     def note_intercepted(self, records: Buffer, connection: str) -> None:
         if len(records) >= HEADER_BYTES:
@@ -562,7 +566,14 @@ class Partition:
             self._resends.forget_later((self.group_id, self._group.term, connection, producer_id, epoch), sequence)
 
     def append_transactional(
-        self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None], connection: str = ""
+        self,
+        records: memoryview,
+        acks: int,
+        transactional_id: str,
+        add: bool,
+        done: Callable[[AppendResult], None],
+        connection: str = "",
+        is_first: bool = False,
     ) -> None:
         """Like `append`, for a request with a transactional id. The coordinator is asked first if the transaction is not open on this partition yet
         (KIP-890).
@@ -570,7 +581,7 @@ class Partition:
         `add`: add the partition to the transaction if necessary (Produce v12 and later).
         """
         size = len(records)
-        is_resend = self._note_arrival(records, acks, connection)
+        is_resend = self._note_arrival(records, acks, connection, is_first)
         if size < HEADER_BYTES or not records[ATTRIBUTES_POSITION + 1] & TRANSACTIONAL_BIT or not (self._appender.leading and self._group.serving):
             self._appender.append(records, acks, done, is_resend=is_resend)
             return

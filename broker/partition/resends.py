@@ -5,7 +5,8 @@ here or at another node, or are on their way. Or they never will, because the pa
 restored. The batch itself does not show which, and no waiting time does.
 
 A retry does, because every client resends its oldest unacknowledged batch first. So such a batch is refused once, with a retriable error. If it
-comes again on the same connection, with no earlier batch in between, its producer owes nothing earlier.
+comes again on the same connection, with no earlier batch in between, its producer owes nothing earlier. The same holds if it has twice been the
+first of a connection, for clients that connect anew for each retry. Any other copy may be late, from a connection that the client has abandoned.
 
 Forgetting is always safe: it costs the producer one more retry. Not replicated; no clock. Loop thread only.
 """
@@ -21,6 +22,9 @@ SENDERS_MAX: Final = 50_000
 """Limit for all partitions of a node, about 20 MB."""
 SEQUENCES_MAX: Final = 16
 """Limit for one sender. A client has five batches in flight."""
+
+ANY_NEW_CONNECTION: Final = "new"
+"""The connection of a sender, for the first Produce request of each."""
 
 Sender = tuple[GroupId, int, str, int, int]
 """One producer's way to one leader: (partition, term, connection, producer id, producer epoch)."""

@@ -9,9 +9,12 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 import chronik
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from tests.conditions import WAIT_S
 from tests.integration.support import ADMIN, consume, make_topic, produce, producer_of
 from tests.processes import ProcessCluster, wait_until
+from tests.unit.partition.fakes import idempotent
 from tests.wire import Wire
 
 
@@ -98,3 +101,18 @@ def test_a_producer_goes_on_in_a_topic_that_was_created_again(cluster, client):
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_producer_goes_on_after_it_has_expired(cluster, client):
     check_each_record_is_stored_once_and_in_order(cluster, client, let_expire)
+
+
+def test_a_client_that_connects_anew_for_each_retry_gets_through(cluster):
+    """The revert of a mirror does that."""
+    topic = make_topic(cluster, "reconnecting", replicas=1, settings={"retention.ms": "-1"})
+    produce(producer_of(cluster), topic, [b"the partition serves"])
+    data = TopicProduceData(name=topic, partition_data=[PartitionProduceData(index=0, records=bytes(idempotent(40)))])
+
+    def attempt():
+        with Wire(cluster.nodes[1].kafka) as wire:
+            wire.topic(topic)
+            response = wire.send(ProduceRequest(acks=-1, timeout_ms=60_000, topic_data=[data]), ProduceResponse, 9)
+        return response.responses[0].partition_responses[0].error_code
+
+    assert [attempt(), attempt()] == [ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.NONE]

@@ -83,7 +83,7 @@ class FakePartition:
     def last_stable_offset(self) -> int:
         return self.high_watermark
 
-    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "") -> None:
+    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "", is_first: bool = False) -> None:
         if not self.leads:
             done(AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER))
             return
@@ -98,7 +98,14 @@ class FakePartition:
             self.commit()
 
     def append_transactional(
-        self, records: memoryview, acks: int, transactional_id: str, add: bool, done: Callable[[AppendResult], None], connection: str = ""
+        self,
+        records: memoryview,
+        acks: int,
+        transactional_id: str,
+        add: bool,
+        done: Callable[[AppendResult], None],
+        connection: str = "",
+        is_first: bool = False,
     ) -> None:
         self.transactional.append((transactional_id, add))
         self.append(records, acks, done)

@@ -102,7 +102,7 @@ def test_transactional_records_are_verified_with_the_coordinator(world: World, v
 def test_transaction_abortable_is_returned_from_version_11_on(world: World, version: int, expected: ErrorCode) -> None:
     partition = world.broker.partitions.get("events", 0)
     refused = AppendResult(ErrorCode.TRANSACTION_ABORTABLE)
-    partition.append_transactional = lambda records, acks, name, add, done, connection: done(refused)  # type: ignore[method-assign]
+    partition.append_transactional = lambda records, acks, name, add, done, *_: done(refused)  # type: ignore[method-assign]
     answer = only(world.client().call(request(("events", 0, batch()), transactional_id="tx"), ProduceResponse, version))
     assert answer.error_code == expected
 

@@ -33,7 +33,7 @@ class Keeping(FakePartition):
         self.appends: list[Callable[[AppendResult], None]] = []
         self.reading: list[Callable[[ReadResult], None]] = []
 
-    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "") -> None:
+    def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "", is_first: bool = False) -> None:
         self.views.append(records)
         self.appends.append(done)
 

@@ -283,9 +283,9 @@ class Replica:
         for e in entries:
             self.group.log.all.append(Entry(e.term, e.index, e.kind, (e.payload(),), e.size, e.payload_crc, e.base_offset, e.record_count))
 
-    def append(self, records: bytes | bytearray, acks: int = -1, connection: str = "") -> list[AppendResult]:
+    def append(self, records: bytes | bytearray, acks: int = -1, connection: str = "", is_first: bool = False) -> list[AppendResult]:
         answers: list[AppendResult] = []
-        self.partition.append(memoryview(bytearray(records)), acks, answers.append, connection)
+        self.partition.append(memoryview(bytearray(records)), acks, answers.append, connection, is_first)
         return answers
 
     def produce(self, records: bytes | bytearray) -> AppendResult:

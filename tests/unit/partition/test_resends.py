@@ -25,8 +25,8 @@ def leader():
     return replica
 
 
-def send(replica, sequence, connection="a", epoch=0):
-    answers = replica.append(idempotent(sequence, epoch=epoch), connection=connection)
+def send(replica, sequence, connection="a", is_first=False):
+    answers = replica.append(idempotent(sequence), connection=connection, is_first=is_first)
     replica.collect()
     replica.flush()
     replica.commit()
@@ -84,6 +84,12 @@ def test_a_late_copy_on_an_abandoned_connection_is_no_resend(leader):
     assert send(leader, 1, "abandoned") is RETRY
 
 
+@pytest.mark.parametrize(("connection", "is_first"), [("a", False), ("b", True)])
+def test_a_resend_may_open_a_new_connection(leader, connection, is_first):
+    assert send(leader, 5, "a", is_first=True) is RETRY
+    assert send(leader, 5, connection, is_first) is ErrorCode.NONE
+
+
 def test_a_batch_of_an_earlier_term_is_no_resend(leader):
     """The earlier batch may have been refused in between, while the node had no replica."""
     assert send(leader, 1) is RETRY
@@ -128,12 +134,19 @@ def test_the_log_has_each_acknowledged_batch_and_all_before_it(leader, seed):
     oldest = first
     abandoned = {}
     connection = 0
+    used = set()
+
+    def arrive(sequence, name):
+        is_first = name not in used
+        used.add(name)
+        return send(leader, sequence, name, is_first)
+
     while oldest < first + 20:
         in_flight = list(range(oldest, oldest + chance.randint(1, 5)))
         while in_flight:
             for name, late in abandoned.items():
                 if late and chance.random() < 0.3:
-                    send(leader, late.pop(0), name)
+                    arrive(late.pop(0), name)
             if chance.random() < 0.1:
                 abandoned[str(connection)] = in_flight
                 connection += 1
@@ -144,7 +157,7 @@ def test_the_log_has_each_acknowledged_batch_and_all_before_it(leader, seed):
             leader.clock.now += chance.choice([0, HOUR_MS])
             leader.full = chance.random() < 0.3
             sequence = in_flight.pop(0)
-            error = send(leader, sequence, str(connection))
+            error = arrive(sequence, str(connection))
             leader.full = False
             assert error in (ErrorCode.NONE, RETRY, ErrorCode.KAFKA_STORAGE_ERROR)
             if not error:
