@@ -298,7 +298,7 @@ class Health:
         if log is not None:
             return [Problem("quarantined", DEGRADED, f"{META_TOPIC}-0 is quarantined: {log.quarantined}", action, node)]
         if self._progress.old_meta_damage:
-            action += ". If the leader of the metadata has such damage too, first move the leadership to a sound node: chronik transfer-leader"
+            action += ". If the leader of the metadata has such damage too, first move the leadership to a sound node: chronik transfer-leadership"
             return [Problem("damaged_segment", DEGRADED, f"an old segment is damaged: {self._progress.old_meta_damage}", action, node)]
         return []
 
