@@ -31,7 +31,6 @@ public class ShortLived {
         settings.put("linger.ms", 0);
         settings.put("batch.size", 128);
         settings.put("max.block.ms", WAIT_MS);
-        settings.put("delivery.timeout.ms", WAIT_MS);
         settings.put("metric.reporters", "");
         if (transactional) {
             settings.put("transactional.id", plan[1]);

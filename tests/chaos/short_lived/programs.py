@@ -20,6 +20,7 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 
+from broker.partition.producers import REMEMBERED_BATCHES
 from tests.chaos.deliveries import Deliveries, Partition, Report, Sent, Transaction
 from tests.conformance import java
 from tests.processes import ROOT, EndedError
@@ -47,6 +48,7 @@ class Program:
         self._history = history
         self._random = random
         self._transactions: dict[str, Transaction] = {}
+        self._timed_out: list[Sent] = []
         self._log = log
         with log.open("w") as errors:
             self._process = subprocess.Popen(
@@ -82,6 +84,20 @@ class Program:
             raise EndedError(f"the program of {self.client} has ended: {self._log.read_text()[-2000:]}")
         return not self.living
 
+    def check_timeouts(self) -> None:
+        """Enter an error for each record of Java that has timed out, unless its batch has left the partition's memory. Needs the logs.
+
+        Java limits its requests for each connection, not for each partition. While the response to a batch is held up, it may send any number
+        of later ones to a new leader. That one no longer recognizes the retry, and refuses it until delivery.timeout.ms.
+        """
+        for sent in self._timed_out:
+            prefix = f"{sent.producer}:".encode()
+            stored = [value for value in self._history.stored[sent.partition].values() if value.startswith(prefix)]
+            if sent.value in stored[:-REMEMBERED_BATCHES]:
+                print(f"{sent.value.decode()} is stored, but has timed out: its retry came after {REMEMBERED_BATCHES} later batches", flush=True)
+            else:
+                self._history.errors.append(f"{sent.value.decode()} has timed out")
+
     def close(self) -> None:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
@@ -109,8 +125,12 @@ class Program:
         sent.offset = int(offset)
 
     def _on_failed(self, name: str, value: str, error: str) -> None:
-        self._history.sent[value.encode()].report = Report.FAILED
-        self._on_error(name, error)
+        sent = self._history.sent[value.encode()]
+        sent.report = Report.FAILED
+        if error == "TimeoutException" and sent.transaction is None:
+            self._timed_out.append(sent)
+        else:
+            self._on_error(name, error)
 
     def _on_commit(self, name: str, time_s: str) -> None:
         self._transactions[name].commit_s = float(time_s)

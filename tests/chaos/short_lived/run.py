@@ -99,6 +99,8 @@ class Run:
         self._stop_threads()
         self.history.visible.update(read_logs(self.stalls.bootstrap, self.partitions, "read_committed"))
         self.history.stored.update(read_logs(self.stalls.bootstrap, self.partitions, "read_uncommitted"))
+        for program in self.programs:
+            program.check_timeouts()
         return check(self.history) + self.cluster.surprises()
 
     def stop(self) -> None:
