@@ -16,6 +16,7 @@ from chronik._topics.calls import TIMED_OUT_STATES, Call
 from chronik._topics.handlers import Handler, name_of
 from chronik._topics.hooks import Hook, resumed
 from chronik._topics.outbox.attempts import Attempt
+from chronik._topics.outbox.finished import FinishedIds
 from chronik._topics.record import Record, delivery_of
 from chronik._topics.threads import Threads
 
@@ -43,6 +44,7 @@ class Caller:
         self.signs: bytearray | memoryview = bytearray(SIGNS_BYTES)
         self._is_ending = is_ending
         self.needs_record = handler.takes_record or bool(hooks)
+        self.finished_ids = FinishedIds()
         self._handler = handler
         self._function: Callable[..., Any] = handler.function
         is_async = inspect.iscoroutinefunction(handler.function)
@@ -61,7 +63,7 @@ class Caller:
 
     async def _call_as_attempt(self, call: Call, value: object, record: Record[Any]) -> None:
         """End the transactions of `is_new` after the last hook, which may commit them."""
-        attempt = call.attempt = Attempt(delivery_of(record))
+        attempt = call.attempt = Attempt(delivery_of(record), self.finished_ids)
         try:
             await self._call_with_hooks(call, value, record)
         except GeneratorExit:  # the event loop is gone

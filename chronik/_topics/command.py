@@ -23,6 +23,7 @@ from chronik._topics.failures import enable_log
 from chronik._topics.handlers import Handler, declared, handlers_of
 from chronik._topics.hooks import inside_lifespans
 from chronik._topics.outbox.commands import url_of
+from chronik._topics.outbox.finished import auditing
 from chronik._topics.outbox.relay import Relay
 from chronik._topics.port import open_ports
 from chronik._topics.probe import probes_of
@@ -175,6 +176,7 @@ class _Service:
                 self._stop.exit_in(EXIT_S)
 
     async def _start(self, stack: AsyncExitStack) -> None:
+        stack.enter_context(auditing([worker.finished_ids for worker in self._workers], self._arguments.outbox))
         await stack.enter_async_context(inside_lifespans())
         if self._supervised is not None:
             self._supervised.check_memory()

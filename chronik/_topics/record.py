@@ -76,6 +76,7 @@ class Record(Generic[T_co]):
 
         It is one statement. If another transaction has stored the id, it waits for the end of that one. The commit is durable, whatever
         PostgreSQL's `synchronous_commit` says. If the handler leaves the transaction open, the worker rolls it back, and the attempt has failed.
+        If the id of a finished value is not in the database, the worker logs a warning.
 
         Args:
             using: your connection or session, as for `Topic.send`. It must be in the transaction that has the handler's effects.

@@ -14,6 +14,7 @@ from chronik._topics.errors import TopicError, explained
 from chronik._topics.failures import enable_log
 from chronik._topics.handlers import handlers_of
 from chronik._topics.hooks import inside_lifespans, lifespans
+from chronik._topics.outbox.finished import auditing
 from chronik._topics.places import Places
 from chronik._topics.schedules.workers import worker_for
 from chronik._topics.setup_clients import SetupClients
@@ -97,8 +98,9 @@ async def running(*handlers: Callable[..., object]) -> AsyncIterator[Running]:
     workers = list(map(worker_for, handlers_of(handlers)))
     async with inside_lifespans():
         try:
-            async with working(workers):
-                yield Running(workers)
+            with auditing([worker.finished_ids for worker in workers]):
+                async with working(workers):
+                    yield Running(workers)
         except asyncio.CancelledError:
             if lifespans:
                 await _outlast_threads(workers)

@@ -141,6 +141,7 @@ class Worker:
         """While it is cancelling, the jobs that it gives back are due after this time."""
         self._loop = asyncio.get_running_loop()
         self._caller = Caller(handler, hooks, self._is_ending)
+        self.finished_ids = self._caller.finished_ids
         self.timeouts = Timeouts(handler, self._caller, self._calls)
         self._owner: asyncio.Task[Any] | None = None
         self._registry_backoff = Backoff()

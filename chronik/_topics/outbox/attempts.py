@@ -2,12 +2,14 @@
 
 An id that stays in an open transaction would be taken for a repeat by the retry, or be committed by the next job on that connection.
 So the end of an attempt rolls such a transaction back. If the handler has returned, the attempt then fails.
+Both need proof that the transaction is the attempt's own, and not committed. All other slips are left to `finished.py`, which warns.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,9 +20,9 @@ from typing import Any, NamedTuple
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox.claims import Claim, LoopWaiter, Steps, Waiter, current_task, run_now, take_turn
 from chronik._topics.outbox.cursors import Rows
+from chronik._topics.outbox.finished import FinishedIds, Stored
 from chronik._topics.outbox.handled import Entry
-from chronik._topics.outbox.transactions.base import State
-from chronik._topics.outbox.transactions.choosing import transaction_for
+from chronik._topics.outbox.transactions import State, transaction_for
 from chronik._topics.outbox.using import Query, aquery_in_transaction, is_django, query_in_transaction
 
 log = logging.getLogger("chronik")
@@ -28,11 +30,11 @@ Delivery = tuple[object, ...]
 """The fields of a `Record` that tell its attempt from all others."""
 
 END_S = 5.0
-"""On the event loop, the end of an attempt waits so long for a database that hangs. Its rollback then goes on alone."""
+"""On the event loop, the end of a failed attempt waits so long for a database that hangs. Its rollback then goes on alone."""
 _NOT_COMMITTED = (
-    "the handler has returned without committing the transaction of is_new; commit before it returns, or roll back if the value needs no effect. "
-    "To go on after an error of the database, catch it outside a savepoint"
+    "the handler has returned without committing the transaction of is_new; commit before it returns, or roll back if the value needs no effect"
 )
+_MAY_BE_OPEN = "may be in a transaction that is still open, but the database cannot confirm that; commit or roll back before the handler ends"
 
 _in_test = ContextVar("in_test", default=False)
 _marks = count()
@@ -55,64 +57,63 @@ def in_test() -> Iterator[None]:
 class Attempt:
     """One call of a handler with its hooks. The worker makes it before the call, and ends it afterwards. Only the first end acts."""
 
-    __slots__ = ("_claims", "_delivery", "_in_test", "_mark")
+    __slots__ = ("_claims", "_delivery", "_finished", "_in_test", "_mark", "_stored")
 
-    def __init__(self, delivery: Delivery) -> None:
+    def __init__(self, delivery: Delivery, finished: FinishedIds) -> None:
         self._claims: list[Claim] = []
         self._delivery = delivery
+        self._finished = finished
         self._in_test = _in_test.get()
         self._mark = next(_marks)
+        self._stored: dict[str, Stored] = {}
+        """The new id by its databases, until the attempt ends."""
         _running[self._delivery] = self
 
     async def store(self, using: object, entry: Entry, run: Callable[[Query], Steps[Rows]], waiter: Waiter) -> bool:
         """Return whether the id is new."""
-        entry = entry._replace(mark=str(self._mark))
-        transaction = transaction_for(using, entry)
+        marked = entry._replace(mark=str(self._mark))
+        transaction = transaction_for(using, marked)
         if transaction is None:
             return _is_new(await run(entry.upsert))
         claim = await take_turn(transaction, self._claims, waiter)
+        batch = self._finished.take_for_statement()
         try:
-            rows = await run(entry.upsert)
+            rows = await run(lambda dialect: marked.upsert(dialect, [one.entry for one in batch]))
+            place = claim.transaction.place = os.fsdecode(rows[0][1])
         finally:
-            claim.transaction.watch()
+            claim.transaction.notice_statement()
             claim.is_storing = False
-        claim.transaction.database_file = rows[0][1]
+        if batch:
+            self._finished.report_missing(batch, place, rows[0][-1])
         if _is_new(rows):
             claim.is_new = True
-            self._excuse_earlier_tries(claim)
+            if place and not self._in_test:
+                self._stored[place] = Stored(place, entry)
         return _is_new(rows)
-
-    def _excuse_earlier_tries(self, claim: Claim) -> None:
-        """A handler may repeat its transaction on a new connection."""
-        for earlier in self._claims:
-            if earlier.transaction.is_discarded and earlier.transaction.entry == claim.transaction.entry:
-                earlier.is_new = False
 
     def end(self, has_failed: bool) -> None:
         """End it on the thread of a plain function. Raises TopicError if the handler has returned without a commit."""
         claims = self._take_doubtful_claims(has_failed)
-        if not claims:
-            return
-        ending = _Ending(has_failed, self._in_test, threading.get_ident(), None, Waiter())
-        is_clean = run_now(ending.end_all(claims))
-        if not is_clean and not has_failed:
-            raise TopicError(_NOT_COMMITTED)
+        is_clean = not claims or run_now(self._end_all(claims, _Ending(has_failed, threading.get_ident(), None, Waiter())))
+        self._conclude(has_failed, is_clean)
 
     async def aend(self, has_failed: bool, thread_id: int = 0) -> None:
         """End it on the event loop, and suspend only if a transaction may be open. `thread_id`: of a plain function that has ended."""
         claims = self._take_doubtful_claims(has_failed)
-        if not claims:
-            return
-        ending = _Ending(has_failed, self._in_test, thread_id, current_task(), LoopWaiter())
-        task = asyncio.create_task(ending.end_all(claims))
-        _endings.add(task)
-        task.add_done_callback(_endings.discard)
-        await asyncio.wait([task], timeout=END_S)
-        if has_failed:
-            return
-        if not task.done():
-            raise TopicError(f"the transaction of is_new may not be committed, and the database has not answered for {END_S:g} s")
-        if not task.result():
+        is_clean = True
+        if claims:
+            task = asyncio.create_task(self._end_all(claims, _Ending(has_failed, thread_id, current_task(), LoopWaiter())))
+            _endings.add(task)
+            task.add_done_callback(_endings.discard)
+            await asyncio.wait([task], timeout=END_S if has_failed else None)
+            is_clean = task.done() and task.result()
+        self._conclude(has_failed, is_clean)
+
+    def _conclude(self, has_failed: bool, is_clean: bool) -> None:
+        if self._stored and is_clean and not has_failed:
+            self._finished.add(list(self._stored.values()))
+        self._stored.clear()
+        if not is_clean and not has_failed:
             raise TopicError(_NOT_COMMITTED)
 
     def _take_doubtful_claims(self, has_failed: bool) -> list[Claim]:
@@ -122,64 +123,77 @@ class Attempt:
         doubtful = []
         while self._claims:
             claim = self._claims.pop()
-            if claim.is_storing or ((has_failed or claim.is_new) and claim.transaction.needs_check()):
+            if claim.is_storing or ((has_failed or claim.is_new) and claim.may_be_open()):
                 doubtful.append(claim)
             else:
                 claim.release()
         return doubtful
 
+    async def _end_all(self, claims: list[Claim], ending: _Ending) -> bool:
+        """Return False if there is proof that the application has left a transaction open."""
+        results = []
+        for claim in claims:
+            try:
+                results.append(await self._end(claim, ending))
+            finally:
+                if not claim.is_released:
+                    claim.abandon()
+        return all(results)
+
+    async def _end(self, claim: Claim, ending: _Ending) -> bool:
+        """Release the claim, unless its transaction may stay open."""
+        may_be_of_test = self._in_test and not (ending.has_failed and claim.has_begun_transaction)
+        may_be_in_use = ending.may_go_on(claim) and not may_be_of_test
+        if claim.is_storing or (may_be_in_use and ending.has_failed):
+            return False
+        state = await _state_of(claim, ending.waiter)
+        if state is State.ENDED or may_be_of_test:
+            claim.release()
+            if state is State.OPEN:
+                _warn(claim, "is still open; unless it is the test's own, `chronik run` would roll it back and fail the attempt")
+        elif state is State.UNKNOWN:
+            self._stored.pop(claim.transaction.place, None)
+            self._finished.warn(claim.transaction.entry, _MAY_BE_OPEN)
+        elif state is State.OPEN:
+            if not may_be_in_use:
+                await _roll_back(claim, ending.waiter)
+            return False
+        return True
+
 
 class _Ending(NamedTuple):
-    """The end of an attempt whose transactions may be open."""
+    """The circumstances in which an attempt has ended."""
 
     has_failed: bool
-    in_test: bool
     thread_id: int
     task: asyncio.Task[Any] | None
     """The handler's code has ended on this thread, and in this task."""
     waiter: Waiter
 
-    async def end_all(self, claims: list[Claim]) -> bool:
-        """Return whether the application had ended all transactions itself."""
-        results = [await self._end(claim) for claim in claims]
-        return all(results)
-
-    async def _end(self, claim: Claim) -> bool:
-        try:
-            return await self._check(claim)
-        except Exception as error:  # noqa: BLE001 - each driver has errors of its own
-            _warn(claim, f"cannot be ended: {error!r}")
-            return False
-        finally:
-            if not claim.is_released:
-                claim.abandon()
-
-    async def _check(self, claim: Claim) -> bool:
-        """It releases the claim unless the transaction stays open."""
-        may_be_of_test = self.in_test and not (self.has_failed and claim.has_begun_transaction)
-        may_be_in_use = self._may_go_on(claim) and not may_be_of_test
-        if claim.is_storing or (may_be_in_use and self.has_failed):
-            return False
-        state = await claim.state(self.waiter)
-        if state is not State.OPEN:
-            claim.release()
-            if state is State.UNDONE and not self.has_failed:
-                _warn(claim, "was not committed, but the handler has returned; the value is finished without its effects")
-            return state is not State.DISCARDED
-        if may_be_of_test:
-            claim.release()
-            _warn(claim, "is still open; unless it is the test's own, `chronik run` would roll it back and fail the attempt")
-            return True
-        if not may_be_in_use:
-            await self.waiter.run(claim, claim.transaction.roll_back)
-            claim.release()
-        return False
-
-    def _may_go_on(self, claim: Claim) -> bool:
+    def may_go_on(self, claim: Claim) -> bool:
         """Return whether a thread or task of the handler may still work. After a rollback, it would commit the rest of its effects without the id."""
         if claim.task is None:
             return claim.thread_id != self.thread_id
         return claim.task is not self.task and claim.has_live_task
+
+
+async def _state_of(claim: Claim, waiter: Waiter) -> State:
+    """Ask without waiting for a statement that runs, which may be another user's."""
+    try:
+        may_be_lent = claim.may_be_open() and claim.transaction.is_busy() and not claim.is_shared
+        return State.BUSY if may_be_lent else await claim.state(waiter)
+    except Exception as error:  # noqa: BLE001 - each driver has errors of its own
+        _warn(claim, f"cannot be checked: {error!r}")
+        return State.UNKNOWN
+
+
+async def _roll_back(claim: Claim, waiter: Waiter) -> None:
+    try:
+        await waiter.run(claim, claim.transaction.roll_back)
+    except Exception as error:  # noqa: BLE001
+        _warn(claim, f"cannot be rolled back: {error!r}")
+    else:
+        claim.release()
 
 
 def store_id(delivery: Delivery, using: object, entry: Entry) -> bool:

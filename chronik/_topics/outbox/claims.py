@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from chronik._topics.errors import TopicError
-from chronik._topics.outbox.transactions.base import State, Transaction
+from chronik._topics.outbox.transactions import State, Transaction
 
 Result = TypeVar("Result")
 Steps = Coroutine[Any, Any, Result]
@@ -22,6 +22,9 @@ POLL_S = 0.002
 _SHARED_ON_LOOP = (
     "another call has an open transaction on this connection, and is_new cannot wait for it on the event loop; "
     "give each call its own connection, or use ais_new with an asynchronous one"
+)
+_LEFT_ABORTED = (
+    "an earlier call has left this connection in a failed transaction, which is now rolled back; roll back after each error of the database"
 )
 
 _holders: dict[int, Claim] = {}
@@ -34,7 +37,7 @@ class Claim:
 
     def __init__(self, transaction: Transaction) -> None:
         self.transaction = transaction
-        self.has_begun_transaction = not transaction.may_be_open()
+        self.has_begun_transaction = not transaction.is_in_any()
         """Nothing came before `is_new` in it."""
         self.thread_id = threading.get_ident()
         self.task = current_task()
@@ -43,26 +46,33 @@ class Claim:
         """The statement of `is_new` has not ended."""
         self.is_abandoned = False
         """Its attempt has ended without a rollback, so the next user of the connection must do that."""
+        self.is_shared = False
+        """Another call has come with the connection while the transaction seemed open, so no pool has lent it on."""
         self.is_released = False
 
     @property
     def has_live_task(self) -> bool:
         return self.task is not None and not self.task.done()
 
+    def may_be_open(self) -> bool:
+        """Return False if it has ended. The next claim releases this one before it stores its id, so the release is read last."""
+        return self.transaction.may_be_open() and not self.transaction.is_in_atomic_block() and not self.is_released
+
     async def state(self, waiter: Waiter) -> State:
-        while not self.is_released and self.transaction.needs_check():
-            state = await waiter.run(self, self.transaction.state)
-            if state is not State.BUSY:
-                return state
-            await waiter.pause()
-        return State.DISCARDED if self.transaction.is_discarded else State.ENDED
+        return await waiter.run(self, self.transaction.state) if self.may_be_open() else State.ENDED
 
     def release(self) -> None:
         with _lock:
             if not self.is_released:
                 self.is_released = True
-                self.transaction.stop_watching()
                 del _holders[id(self.transaction.connection)]
+
+    def take_over(self) -> bool:
+        """Return True for only one of the calls that wait for an abandoned claim. A second rollback would hit the next transaction."""
+        with _lock:
+            is_first = self.is_abandoned and not self.is_released
+            self.is_abandoned = False
+        return is_first
 
     def abandon(self) -> None:
         """It also releases the abandoned claims whose transactions have ended, because their connections may never be used again."""
@@ -85,17 +95,27 @@ async def take_turn(transaction: Transaction, own: list[Claim], waiter: Waiter) 
             return claim
         if holder.is_storing:
             await waiter.pause()
-        elif await holder.state(waiter) is not State.OPEN:
-            holder.release()
-        elif holder in own:
+            continue
+        was_abandoned = holder.is_abandoned  # read first, because an attempt that runs can still commit
+        holder.is_shared = holder.is_shared or holder.may_be_open()
+        state = await holder.state(waiter)
+        if state is not State.ENDED and holder in own:
             return holder
-        elif not holder.is_abandoned:
+        if state in (State.ENDED, State.UNKNOWN):
+            holder.release()
+        elif not was_abandoned:
             await _wait_for_attempt(holder, waiter)
         elif holder.has_live_task and holder.task is not claim.task:
             await waiter.pause()
-        else:
-            await waiter.run(holder, holder.transaction.roll_back)
+        elif holder.take_over():
+            try:
+                await waiter.run(holder, holder.transaction.roll_back)
+            except BaseException:
+                holder.abandon()
+                raise
             holder.release()
+            if state is State.ABORTED:  # the statement would have failed, too, and the caller's earlier ones may be lost
+                raise TopicError(_LEFT_ABORTED)
 
 
 async def _wait_for_attempt(holder: Claim, waiter: Waiter) -> None:

@@ -16,7 +16,14 @@ Rows = list[Sequence[Any]]
 
 def is_a(found: object, module: str, *classes: str) -> bool:
     """It imports no driver that the application has not. A module lacks its classes while another thread is importing it."""
-    return module in sys.modules and isinstance(found, tuple(getattr(sys.modules[module], name, ()) for name in classes))
+    if module not in sys.modules:
+        return False
+    is_proxy = found.__class__ is not type(found)  # of a tracer, which asyncpg's own check does not see through
+    for name in classes:
+        kind = getattr(sys.modules[module], name, ())
+        if isinstance(found, kind) or (is_proxy and issubclass(found.__class__, kind)):
+            return True
+    return False
 
 
 def execute(connection: Any, statement: str, parameters: Parameters) -> Rows:

@@ -5,6 +5,7 @@ A handler writes the row in its own transaction. A second delivery waits at that
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -18,10 +19,14 @@ PORTION_ROWS = 5000
 _OF_SOURCE = "group_name = ? and topic = ?"
 HAS_ID = f"select 1 from {HANDLED} where {_OF_SOURCE} and id = ?"
 READ_MARK = "select current_setting('chronik.attempt', true)"
-_WRITE_MARK = "set_config('chronik.attempt', ?, true)"
+FLAG = "default_transaction_read_only"
+"""A setting that is on from `is_new` until the transaction ends. It concerns only later transactions, so it has no effect.
+
+PostgreSQL reports each change to the driver, since version 14. So the driver knows without a statement that a transaction is not that of `is_new`.
+"""
+_WRITE_MARK = f"set_config('chronik.attempt', ?, true) || set_config('{FLAG}', 'on', true)"
 _MAKE_DURABLE = "case when current_setting('synchronous_commit') not in ('on', 'remote_apply') then set_config('synchronous_commit', 'on', true) end"
 """With a weaker setting, a crash or failover could undo the commit of a job that is finished."""
-_DATABASE_FILE = "(select file from pragma_database_list where name = 'main')"
 
 
 class Source(NamedTuple):
@@ -53,15 +58,46 @@ class Entry(NamedTuple):
     def key(self) -> tuple[str, str, str]:
         return self.group, self.topic, self.id
 
-    def upsert(self, dialect: Dialect) -> tuple[str, Sequence[object]]:
-        """Return the statement and its parameters. Its row begins with how often the id came before, and SQLite's file."""
+    def upsert(self, dialect: Dialect, earlier: Sequence[Entry] = ()) -> tuple[str, Sequence[object]]:
+        """Return the statement and its parameters. Its row begins with how often the id came before, and `place_of`.
+
+        With earlier entries, its last column is `missing_among` them.
+        """
         statement = f"""insert into {HANDLED} as own (group_name, topic, id, sent, keep, seen) values (?, ?, ?, ?, ?, {dialect.now_s})
         on conflict (group_name, topic, id) do update set repeats = own.repeats + 1, keep = excluded.keep, seen = excluded.seen
-        returning repeats"""
-        parameters = (*self.key, self.sent_s, self.keep_s)
-        if dialect is SQLITE:
-            return f"{statement}, {_DATABASE_FILE}", parameters
-        return f"{statement}, null, {_WRITE_MARK}, {_MAKE_DURABLE}", (*parameters, self.mark)
+        returning repeats, {place_of(dialect)}"""
+        parameters: list[object] = [*self.key, self.sent_s, self.keep_s]
+        if dialect is not SQLITE and self.mark:
+            statement += f", coalesce({_MAKE_DURABLE}, '') || {_WRITE_MARK}"  # each further column costs the driver time
+            parameters.append(self.mark)
+        elif dialect is not SQLITE:
+            statement += f", {_MAKE_DURABLE}"
+        if earlier:
+            missing, of_missing = missing_among(dialect, earlier)
+            statement += f", {missing}"
+            parameters += of_missing
+        return statement, tuple(parameters)
+
+
+def place_of(dialect: Dialect) -> str:
+    """Return an expression that tells this table from those of other databases and schemas. For SQLite it is the file, and empty in memory."""
+    if dialect is SQLITE:
+        return "(select file from pragma_database_list where name = 'main')"
+    return f"current_database()::text || ' ' || '{HANDLED}'::regclass::oid::text"
+
+
+def missing_among(dialect: Dialect, entries: Sequence[Entry]) -> tuple[str, Sequence[object]]:
+    """Return an expression and its parameters. Its text lists the indexes of the entries that have no row. All must have one source.
+
+    It is null above `read committed`, where the snapshot may be too old, and a read could make other transactions fail.
+    """
+    parameters = (json.dumps([one.id for one in entries], ensure_ascii=False), entries[0].group, entries[0].topic)
+    is_missing = f"(select 1 from {HANDLED} where {_OF_SOURCE} and id = asked.value) is null"  # a join might read all rows of the source
+    if dialect is SQLITE:
+        return f"(select group_concat(asked.key, ' ') from json_each(?) as asked where {is_missing})", parameters
+    asked = "json_array_elements_text(?::text::json) with ordinality as asked (value, number)"
+    indexes = f"(select string_agg((number - 1)::text, ' ') from {asked} where {is_missing})"
+    return f"case when current_setting('transaction_isolation') = 'read committed' then {indexes} end", parameters
 
 
 class Handled:

@@ -1,6 +1,6 @@
 """The handlers of `test_money.py`: one takes a transfer's money from its account, and sends a credit, which the other adds to the second account.
 
-Some attempts fail, before or after their commit, and some forget it. Most keep their connection, and never roll back.
+Some attempts fail, before or after their commit, and some forget it on a connection that stays open. Most keep their connection, and never roll back.
 If the file `die` exists, the next call that commits kills its process.
 """
 
@@ -74,7 +74,8 @@ def debit_on(connection, as_statement, transfer, record):
     maybe_fail(record, "before")
     if is_new:
         credits.send(transfer, key=transfer.target, using=connection)
-    if not is_new or fate_of(record) != "forget":
+    is_closed_next = transfer.number % 3 == 0  # that would be a rollback, which finishes the value
+    if not is_new or is_closed_next or fate_of(record) != "forget":
         connection.commit()
 
 

@@ -1,4 +1,4 @@
-"""Handlers with ordinary slips around `is_new`, on a real worker: each effect happens once, or the attempt fails. Correct handlers are left alone."""
+"""Handlers with ordinary slips around `is_new`, on a real worker: each effect happens once, or a warning names the value."""
 
 import asyncio
 import inspect
@@ -9,13 +9,14 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextlib import asynccontextmanager, closing, nullcontext, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from contextvars import ContextVar
 from functools import partial
 from types import ModuleType
 
 import aiosqlite
 import asyncpg
+import httpx
 import psycopg
 import psycopg2
 import psycopg_pool
@@ -25,11 +26,13 @@ from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sa_async
 
 import chronik
-from chronik._topics.outbox import attempts, claims
+from benchmarks.ports import free_ports
+from chronik._topics.outbox import VARIABLE, attempts, claims, finished
 from tests.conditions import WAIT_S
 from tests.topics.outbox.support import Shop, sql
+from tests.topics.outbox.test_settings import pgbouncer
 from tests.topics.outbox.test_using import engine_of
-from tests.topics.support import CHRONIK, environment
+from tests.topics.support import CHRONIK, environment, started, wait_for_text
 
 pytestmark = pytest.mark.slow
 jobs = chronik.Topic("jobs", str)
@@ -41,9 +44,14 @@ SLIPS = ("no rollback", "no commit", "closed", "rolled back", "correct")
 @pytest.fixture(autouse=True)
 def _nothing_is_left():
     yield
-    left = dict(claims._holders), dict(attempts._running)
+    left = [claim for claim in claims._holders.values() if not claim.is_abandoned]
     claims._holders.clear()
-    assert left == ({}, {})
+    assert not left and not attempts._running
+
+
+@pytest.fixture(autouse=True)
+def _each_call_checks(monkeypatch):
+    monkeypatch.setattr(finished, "BATCH_S", 0)
 
 
 def prepare(shop):
@@ -55,12 +63,15 @@ def effects(shop):
     return Counter(name for (name,) in shop.execute("select name from effects"))
 
 
-def insert(connection, name):
+def run(connection, statement):
     """Its result is awaitable if the connection is asynchronous."""
-    statement = f"insert into effects values ('{name}')"
     if type(connection).__module__.startswith("sqlalchemy"):
         return connection.execute(sa.text(statement))
     return (connection if hasattr(connection, "execute") else connection.cursor()).execute(statement)
+
+
+def insert(connection, name):
+    return run(connection, f"insert into effects values ('{name}')")
 
 
 async def until(condition):
@@ -71,13 +82,18 @@ async def until(condition):
 
 async def handle(kafka, *names):
     """As in production, which `kafka.run` is not."""
-    await jobs.asend_many(names)
+    await jobs.asend_many(names, id=str)
     async with chronik.running():
         await until(lambda: kafka.lag("g") == 0)
 
 
 def failures(caplog):
     return [str(one.exc_info[1]) for one in caplog.records if one.name == "chronik" and one.exc_info]
+
+
+def missing(log):
+    """The ids for which the log has a warning. Each value is its own id."""
+    return sorted(re.findall(r"The id (.+) that is_new has stored for group g in topic jobs is not in the database", log))
 
 
 def blocking_kinds(shop):
@@ -111,13 +127,12 @@ def asynchronous_kinds(shop):
 
 
 def check_slips(shop, kinds, calls, caplog):
-    """A slip happens in the first attempt. Only for a closed connection of sqlite3, the worker cannot tell a slip from a rollback."""
-    warned = {"sqlite3/closed"} & set(calls)
-    once = {f"{kind}/{slip}" for kind in kinds for slip in SLIPS if slip != "rolled back"} - warned
+    """A slip happens in the first attempt. A close may be meant as a rollback, so both only get a warning."""
+    once = {f"{kind}/{slip}" for kind in kinds for slip in ("no rollback", "no commit", "correct")}
     assert effects(shop) == dict.fromkeys(once, 1)
     assert calls == {name: 2 if name in once and not name.endswith("correct") else 1 for name in calls}
-    assert sum(NOT_COMMITTED in text for text in failures(caplog)) == 2 * len(kinds) - len(warned)
-    assert caplog.text.count("finished without its effects") == len(warned)
+    assert sum(NOT_COMMITTED in text for text in failures(caplog)) == len(kinds)
+    assert missing(caplog.text) == sorted(calls.keys() - once)
 
 
 async def test_plain_handlers_that_keep_a_connection_for_each_thread(kafka, any_shop, caplog):
@@ -217,12 +232,55 @@ async def test_coroutines_that_share_one_connection_take_turns(kafka, shop):
     assert effects(shop) == dict.fromkeys(names, 1)
 
 
+async def test_calls_that_wait_for_their_turn_hide_no_missing_commit(kafka, shop, caplog):
+    names = list(map(str, range(60)))
+    async with await psycopg.AsyncConnection.connect(prepare(shop).url) as connection:
+
+        @handler(concurrency=10)
+        async def work(name, record):
+            if await record.ais_new(using=connection):
+                await insert(connection, name)
+            if record.attempt > 1:
+                await connection.commit()
+
+        await handle(kafka, *names)
+    assert effects(shop) == dict.fromkeys(names, 1) and not missing(caplog.text)
+
+
+async def test_a_lost_connection_hides_no_missing_commit(kafka, shop, caplog):
+    with closing(psycopg.connect(prepare(shop).url)) as first, closing(psycopg.connect(shop.url)) as second:
+
+        @handler()
+        def work(name, record):
+            connection = first if record.attempt == 1 else second
+            assert record.is_new(using=connection)
+            insert(connection, name)
+            if connection is first:
+                sql(shop.url, f"select pg_terminate_backend({first.info.backend_pid}, {1000 * WAIT_S})")
+            else:
+                connection.commit()
+
+        await handle(kafka, "a")
+    assert effects(shop) == {"a": 1} and [NOT_COMMITTED in text for text in failures(caplog)] == [True]
+
+
+def test_a_slip_behind_pgbouncer_is_rolled_back(kafka, postgres, shop, caplog):
+    with pgbouncer(kafka, postgres, prepare(shop).url) as pooled, closing(psycopg.connect(pooled, prepare_threshold=None)) as connection:
+
+        @handler(concurrency=1)
+        def work(name, record):
+            if record.is_new(using=connection):
+                insert(connection, name)
+            if record.attempt > 1:
+                connection.commit()
+
+        asyncio.run(handle(kafka, "a", "b"))
+        assert connection.execute("show transaction_read_only").fetchall() == [("off",)]
+    assert effects(shop) == {"a": 1, "b": 1} and [NOT_COMMITTED in text for text in failures(caplog)] == [True] * 2
+
+
 DIVISION = "select 1 / 0"
-DIVISION_ERRORS = (psycopg.DataError, asyncpg.DataError, sa.exc.DBAPIError)
-
-
-def run(connection, statement):
-    return connection.execute(sa.text(statement) if type(connection).__module__.startswith("sqlalchemy") else statement)
+DIVISION_ERRORS = (psycopg.DataError, psycopg2.DataError, asyncpg.DataError, sa.exc.DBAPIError)
 
 
 @asynccontextmanager
@@ -237,43 +295,46 @@ async def pooled_block(shop):
         yield connection
 
 
-async def test_a_commit_after_a_caught_error_fails_the_attempt(kafka, shop, caplog):
+async def test_a_commit_after_a_caught_error_is_reported(kafka, shop, caplog):
     """PostgreSQL turns it into a rollback. After a savepoint, the commit is real."""
-    kinds = {name: connect for name, connect in blocking_kinds(prepare(shop)).items() if name != "psycopg2"}
-    calls = Counter()
+    kinds = blocking_kinds(prepare(shop))
 
     @handler(concurrency=1)
     def work(name, record):
-        calls[name] += 1
-        with closing(kinds[name]()) as connection:
+        kind, has_savepoint, _ = name.partition("/savepoint")
+        with closing(kinds[kind]()) as connection:
             assert record.is_new(using=connection)
             insert(connection, name)
-            savepoint = getattr(connection, "begin_nested", None) or connection.transaction
-            with suppress(*DIVISION_ERRORS), savepoint() if record.attempt > 1 else nullcontext():
+            if has_savepoint:
+                run(connection, "savepoint own")
+            with suppress(*DIVISION_ERRORS):
                 run(connection, DIVISION)
+            if has_savepoint:
+                run(connection, "rollback to savepoint own")
             connection.commit()
             run(connection, "select 1")  # the close discards only this later transaction
 
-    await handle(kafka, *kinds)
-    assert (effects(shop), calls) == (dict.fromkeys(kinds, 1), dict.fromkeys(kinds, 2))
-    assert [NOT_COMMITTED in text for text in failures(caplog)] == [True] * len(kinds)
+    correct = [f"{kind}/savepoint" for kind in kinds]
+    await handle(kafka, *kinds, *correct)
+    assert effects(shop) == dict.fromkeys(correct, 1)
+    assert missing(caplog.text) == sorted(kinds) and not failures(caplog)
 
 
-async def test_a_block_that_ends_after_a_caught_error_fails_the_attempt(kafka, shop, caplog):
+async def test_a_block_that_ends_after_a_caught_error_is_reported(kafka, shop, caplog):
     sessions = sa_async.async_sessionmaker(engine_of(prepare(shop), "asyncpg", sa_async.create_async_engine))
     kinds = {"session": sessions.begin, "psycopg": partial(block, shop), "asyncpg": partial(pooled_block, shop)}
 
-    @handler()
+    @handler(concurrency=1)
     async def work(name, record):
-        async with kinds[name]() as connection:
+        async with kinds.get(name, sessions.begin)() as connection:
             assert await record.ais_new(using=connection)
             await insert(connection, name)
-            if record.attempt == 1:
+            if name != "correct":
                 with suppress(*DIVISION_ERRORS):
                     await run(connection, DIVISION)
 
-    await handle(kafka, *kinds)
-    assert effects(shop) == dict.fromkeys(kinds, 1) and [NOT_COMMITTED in text for text in failures(caplog)] == [True] * len(kinds)
+    await handle(kafka, *kinds, "correct")
+    assert effects(shop) == {"correct": 1} and missing(caplog.text) == sorted(kinds) and not failures(caplog)
 
 
 async def test_asyncpg_may_go_on_after_a_savepoint(kafka, shop, caplog):
@@ -311,58 +372,126 @@ async def test_a_coroutine_may_catch_the_error_that_has_ended_its_block(kafka, s
     assert not failures(caplog)
 
 
-async def test_a_statement_after_a_caught_error_is_rolled_back(kafka, shop):
-    with closing(psycopg.connect(prepare(shop).url)) as connection:
+@pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
+async def test_a_connection_that_is_left_in_a_failed_transaction_recovers(kafka, shop, caplog, connect):
+    """The transaction may be another user's until the next `is_new` gets the connection."""
+    with closing(connect(prepare(shop).url)) as connection:
 
         @handler()
         def work(name, record):
             if record.is_new(using=connection):
                 if record.attempt == 1:
-                    with suppress(psycopg.DataError):
-                        run(connection, DIVISION)
+                    run(connection, DIVISION)
                 insert(connection, name)
             connection.commit()
 
         await handle(kafka, "a")
-    assert effects(shop) == {"a": 1}
+    assert effects(shop) == {"a": 1} and ["is now rolled back" in text for text in failures(caplog)] == [False, True]
 
 
-async def test_an_exception_from_before_is_new_excuses_no_close(kafka, shop):
-    engine = engine_of(prepare(shop), "psycopg")
-
-    @handler()
-    def work(name, record):
-        try:
-            raise LookupError("not in the cache")
-        except LookupError:
-            with orm.Session(engine) as session:
-                assert record.is_new(using=session)
-                insert(session, name)
-                if record.attempt > 1:
-                    session.commit()
-
-    await handle(kafka, "a")
-    assert effects(shop) == {"a": 1}
-
-
-async def test_the_rollback_of_a_pool_is_not_that_of_the_handler(kafka, shop, caplog):
+async def test_the_rollback_of_a_pool_is_reported(kafka, shop, caplog):
     with psycopg_pool.ConnectionPool(prepare(shop).url, min_size=1, open=False) as pool:
 
-        @handler()
+        @handler(concurrency=1)
         def work(name, record):
             connection = pool.getconn()
             try:
                 assert record.is_new(using=connection)
                 insert(connection, name)
-                if name == "rolled back":
-                    connection.rollback()
-                elif record.attempt > 1:
+                if name == "correct":
                     connection.commit()
             finally:
                 pool.putconn(connection)
 
-        await handle(kafka, "no commit", "rolled back")
-    assert effects(shop) == {"no commit": 1} and [NOT_COMMITTED in text for text in failures(caplog)] == [True]
+        await handle(kafka, "no commit", "correct")
+    assert effects(shop) == {"correct": 1} and missing(caplog.text) == ["no commit"] and not failures(caplog)
+
+
+FORGETFUL = """
+import os, psycopg, sqlite3, chronik
+
+@chronik.Topic("jobs", str).handler(group="g")
+def work(name, record):
+    url = os.environ["SHOP"]
+    connection = sqlite3.connect(url.removeprefix("sqlite:///"), 60) if url.startswith("sqlite") else psycopg.connect(url)
+    record.is_new(using=connection)
+    if name == "correct":
+        connection.commit()
+    connection.close()
+"""
+
+
+def test_with_a_url_the_last_value_is_checked_and_counted(kafka, any_shop, tmp_path):
+    (tmp_path / "forgetful.py").write_text(FORGETFUL)
+    (port,) = free_ports(1)
+    command = ["env", f"SHOP={any_shop.url}", *CHRONIK, "run", "forgetful", "--outbox", any_shop.url, "--port", str(port)]
+    with started(tmp_path, kafka.celery_url(), *command):
+        for count, name in enumerate(["first", "last"], 1):
+            jobs.send_many(["correct", name], id=str)
+            wait_for_text(kafka, tmp_path / "log", "is not in the database", count)
+        metrics = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=WAIT_S).text
+    assert missing((tmp_path / "log").read_text()) == ["first", "last"]
+    assert re.search(r"^chronik_handler_doubtful_ids_total\{.*\} 2$", metrics, re.MULTILINE)
+
+
+@pytest.mark.parametrize("url", ["own", "other", "missing"])
+async def test_a_url_causes_no_false_report_and_hides_no_slip(kafka, postgres, shop, caplog, monkeypatch, url):
+    urls = {"own": shop.url, "other": Shop(postgres.create_database()).url, "missing": postgres.url("missing")}
+    monkeypatch.setenv(VARIABLE, urls[url])
+    monkeypatch.setattr(finished, "BATCH_S", 0.01)
+
+    @handler(concurrency=1)
+    def work(name, record):
+        with closing(psycopg.connect(shop.url)) as connection:
+            assert record.is_new(using=connection)
+            if name != "slip":
+                connection.commit()
+
+    async with chronik.running():
+        await jobs.asend_many(["correct", "slip"], id=str)
+        await until(lambda: jobs.send("later") or missing(caplog.text))
+    assert missing(caplog.text) == ["slip"] and not failures(caplog)
+    assert ("cannot be checked at the outbox's URL" in caplog.text) == (url == "missing")
+
+
+async def test_the_ids_of_one_database_are_not_missed_in_another(kafka, postgres, shop, caplog):
+    shops = [shop, Shop(postgres.create_database())]
+
+    @handler(concurrency=1)
+    def work(name, record):
+        with shops[int(name) % 2].transaction() as connection:
+            assert record.is_new(using=connection)
+
+    await handle(kafka, *"0123")
+    assert not missing(caplog.text) and not failures(caplog)
+
+
+async def test_an_older_snapshot_misses_no_id(kafka, shop, caplog):
+    with closing(psycopg.connect(shop.url)) as early:
+        early.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+        early.execute("select 1")
+
+        @handler(concurrency=1)
+        def work(name, record):
+            with early if name == "second" else psycopg.connect(shop.url) as connection:
+                assert record.is_new(using=connection)
+
+        await handle(kafka, "first", "second")
+    assert not missing(caplog.text) and not failures(caplog)
+
+
+async def test_a_transaction_that_cannot_be_proven_open_only_gets_a_warning(kafka, caplog):
+    """No second connection can look into a database in memory."""
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as connection:
+        chronik.create_outbox(connection)
+
+        @handler()
+        def work(name, record):
+            assert record.is_new(using=connection)
+
+        await handle(kafka, "a")
+        assert connection.in_transaction
+    assert caplog.text.count("cannot confirm") == 1 and not failures(caplog)
 
 
 def test_a_driver_that_another_thread_is_importing_is_not_yet_in_use(shop, monkeypatch):
@@ -407,6 +536,37 @@ async def test_the_next_user_of_a_pooled_connection_keeps_its_transaction(kafka,
         connection.close()
     assert effects(any_shop) == {"of the next user": len(connections)}
     assert failures(caplog) == ["after the commit"] * len(connections) * has_failed
+
+
+@pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
+async def test_the_next_user_of_a_pooled_connection_gets_no_statement(kafka, shop, caplog, connect):
+    """A query would make it too late for `set transaction`."""
+    with closing(connect(shop.url)) as connection:
+
+        @handler(attempts=1)
+        def work(name, record):
+            assert record.is_new(using=connection)
+            connection.commit()
+            run(connection, "set local work_mem = '8MB'")
+
+        await handle(kafka, "a")
+        run(connection, "set transaction isolation level serializable")
+    assert not failures(caplog)
+
+
+async def test_a_commit_in_plain_sql_ends_the_transaction_of_a_session(kafka, any_shop, caplog):
+    engine = engine_of(prepare(any_shop), "pysqlite" if any_shop.url.startswith("sqlite") else "psycopg")
+    with orm.Session(engine) as session:
+
+        @handler(attempts=1)
+        def work(name, record):
+            assert record.is_new(using=session)
+            insert(session, name)
+            run(session, "commit")
+
+        await handle(kafka, "a")
+        session.invalidate()
+    assert effects(any_shop) == {"a": 1} and not failures(caplog)
 
 
 @pytest.mark.parametrize("hook", ["plain", "async"])
@@ -507,7 +667,7 @@ async def test_a_thread_that_outlasts_its_attempt_keeps_its_transaction(kafka, s
     abandoned.release()
 
 
-async def test_an_attempt_fails_in_time_while_the_database_hangs(kafka, postgres, shop, caplog, monkeypatch):
+async def test_a_failed_attempt_ends_in_time_while_the_database_hangs(kafka, postgres, shop, caplog, monkeypatch):
     monkeypatch.setattr(attempts, "END_S", 0.2)
     async with await psycopg.AsyncConnection.connect(prepare(shop).url) as connection:
 
@@ -517,8 +677,8 @@ async def test_an_attempt_fails_in_time_while_the_database_hangs(kafka, postgres
                 await insert(connection, name)
             if record.attempt == 1:
                 postgres.send_signal(signal.SIGSTOP)
-            else:
-                await connection.commit()
+                raise ConnectionError("away")
+            await connection.commit()
 
         handling = asyncio.create_task(handle(kafka, "a"))
         try:
@@ -526,7 +686,7 @@ async def test_an_attempt_fails_in_time_while_the_database_hangs(kafka, postgres
         finally:
             postgres.send_signal(signal.SIGCONT)
             await handling
-    assert effects(shop) == {"a": 1} and ["has not answered" in text for text in failures(caplog)] == [True]
+    assert effects(shop) == {"a": 1} and failures(caplog) == ["away"]
 
 
 @pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
@@ -603,7 +763,9 @@ DJANGO = """
 import asyncio, chronik, django
 from contextlib import nullcontext, suppress
 from django.conf import settings
+from chronik._topics.outbox import finished
 
+finished.BATCH_S = 0
 settings.configure(DATABASES={"default": %r})
 django.setup()
 from django.db import DatabaseError, connection, transaction
@@ -624,11 +786,11 @@ def work(name, record):
     if name == "manual" and record.attempt == 1:
         transaction.set_autocommit(False)
         store()
-    elif name.startswith("caught inside") and record.attempt == 1:
+    elif name.startswith("caught inside"):
         with transaction.atomic() if name.endswith("savepoint") else nullcontext(), transaction.atomic(), suppress(DatabaseError):
             store()
             fail()
-    elif name == "caught raw" and record.attempt == 1:
+    elif name == "caught raw":
         with transaction.atomic(), suppress(DatabaseError):
             store()
             connection.cursor().execute("select * from missing")
@@ -664,10 +826,44 @@ def test_django(kafka, any_shop):
     url = sa.make_url(prepare(any_shop).url)
     settings = {"ENGINE": f"django.db.backends.{url.drivername.replace('sqlite', 'sqlite3')}", "NAME": url.database}
     settings |= {"HOST": url.host, "PORT": url.port, "USER": url.username}
-    stored = ["atomic", "savepoint", "manual", "caught inside", "caught inside savepoint", "caught raw"]
-    names = [*stored, "caught outside", "rolled back"]
-    retried = stored[2:-1] if url.drivername == "sqlite" else stored[2:]  # SQLite goes on after an error
-    jobs.send_many(names)
-    program = DJANGO % (settings, names + retried)
-    subprocess.run([sys.executable, "-c", program], env=environment(kafka.celery_url()), check=True, timeout=2 * WAIT_S)
-    assert effects(any_shop) == dict.fromkeys(stored, 1)
+    lost = ["caught inside", "caught inside savepoint", "caught outside", "rolled back"]
+    stored = ["savepoint", "manual", "atomic"]
+    (stored if url.drivername == "sqlite" else lost).insert(0, "caught raw")  # SQLite goes on after an error
+    jobs.send_many(lost + stored, id=str)
+    program = DJANGO % (settings, [*lost, *stored, "manual"])
+    done = subprocess.run([sys.executable, "-c", program], env=environment(kafka.celery_url()), capture_output=True, text=True, timeout=2 * WAIT_S)
+    assert done.returncode == 0, done.stderr
+    assert effects(any_shop) == dict.fromkeys(stored, 1) and missing(done.stderr) == sorted(lost)
+
+
+DJANGO_TEST_CASE = """
+import asyncio, chronik, django
+from asgiref.sync import async_to_sync
+from django.conf import settings
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": %r}})
+django.setup()
+from django.db import connection, transaction
+
+@chronik.Topic("jobs", str).handler(group="g", attempts=1)
+async def work(name, record):
+    print(await record.ais_new(using=connection))
+    has_run.set()
+
+async def test():
+    async with chronik.running():
+        await has_run.wait()
+
+has_run = asyncio.Event()
+with transaction.atomic():
+    async_to_sync(test)()
+"""
+
+
+def test_an_atomic_block_around_the_worker_is_left_to_django(kafka, tmp_path):
+    """An asynchronous test of Django's `TestCase` runs like this."""
+    Shop(f"sqlite:///{tmp_path}/shop.db")
+    jobs.send("a")
+    program = DJANGO_TEST_CASE % f"{tmp_path}/shop.db"
+    done = subprocess.run([sys.executable, "-c", program], env=environment(kafka.celery_url()), capture_output=True, text=True, timeout=2 * WAIT_S)
+    assert (done.returncode, done.stdout) == (0, "True\n") and NOT_COMMITTED not in done.stderr, done.stderr
