@@ -24,7 +24,7 @@ class Runner:
     @contextmanager
     def running(self, program, *flags, **variables):
         """Run the module `program` of this package during the block. It must last until then, and exit with 0 at SIGTERM."""
-        for module in (program, "results"):
+        for module in (program, "results", "tracers"):
             shutil.copy(HERE / f"{module}.py", self.folder)
         variables["PYTHONPATH"] = self.sources  # it comes before the editable installation
         settings = [f"{name}={value}" for name, value in variables.items()]
