@@ -80,6 +80,9 @@ class Attempt:
         try:
             rows = await run(lambda dialect: marked.upsert(dialect, [one.entry for one in batch]))
             place = claim.transaction.place = os.fsdecode(rows[0][1])
+        except BaseException:
+            self._finished.add(batch)
+            raise
         finally:
             claim.transaction.notice_statement()
             claim.is_storing = False

@@ -20,6 +20,7 @@ from chronik._clock import monotonic
 from chronik._topics.outbox import VARIABLE
 from chronik._topics.outbox.database import Database, DatabaseError, open_database
 from chronik._topics.outbox.handled import Entry, missing_among, place_of
+from chronik._topics.outbox.tables import SQLITE
 
 log = logging.getLogger("chronik")
 
@@ -32,6 +33,10 @@ STOP_S = 2.0
 _MISSING = (
     "is not in the database, although the handler has returned. Unless it has rolled back on purpose, the value is finished without its effects: "
     "commit before a close or the return to a pool, and catch errors of the database outside a savepoint"
+)
+_UNCHECKED = (
+    "Some ids of is_new for group %s in topic %s are not checked, so a missing commit can go unnoticed. The handler uses several databases, "
+    f"or an isolation above read committed. Set {VARIABLE} to have one database checked at any isolation"
 )
 
 
@@ -50,6 +55,9 @@ class FinishedIds:
         """The number of warnings."""
         self.audited_place: str | None = None
         """The database that an `Audit` checks."""
+        self.awaits_audit = False
+        """An `Audit` does not yet know its database. Until then the ids wait, because a statement may be unable to check them."""
+        self._has_skipped_ids = False
         self._waiting: deque[Stored] = deque(maxlen=IDS_MAX)
         self._due_s = 0.0
         self._lock = threading.Lock()
@@ -72,13 +80,17 @@ class FinishedIds:
 
     def take_for_statement(self) -> list[Stored]:
         """Return the batch that the next `is_new` must look for. It is usually empty."""
-        if not self._waiting or monotonic() < self._due_s:
+        if not self._waiting or self.awaits_audit or monotonic() < self._due_s:
             return []
         self._due_s = monotonic() + BATCH_S
         return self.take(lambda place: place != self.audited_place)
 
     def report_missing(self, batch: Sequence[Stored], place: str, answer: Any) -> None:
         """Report the answer of the database `place` to `missing_among`. It says nothing about the ids of other databases."""
+        skips_ids = answer is None or any(one.place != place for one in batch)
+        if skips_ids and not self._has_skipped_ids:
+            self._has_skipped_ids = True
+            log.warning(_UNCHECKED, batch[0].entry.group, batch[0].entry.topic)
         for index in (answer or "").split():
             missing = batch[int(index)]
             if missing.place == place:
@@ -102,6 +114,8 @@ class Audit:
         self._thread = threading.Thread(target=self._run, name="chronik-audit", daemon=True)
 
     def __enter__(self) -> None:
+        for finished in self._handlers:
+            finished.awaits_audit = True
         self._thread.start()
 
     def __exit__(self, *_: object) -> None:
@@ -123,17 +137,23 @@ class Audit:
             return True
         try:
             with open_database(self._url) as database:
-                self._place = os.fsdecode(database.execute(f"select {place_of(database.dialect)}")[0][0])
+                self._place = _place_of_primary(database)
+                self._announce(self._place)
                 while self._has_work():
                     for finished in self._handlers:
                         _check(database, self._place, finished)
                     self._stop.wait(BATCH_S)
         except DatabaseError as error:
             log.warning("The ids of is_new cannot be checked at the outbox's URL, so the handlers' own connections do that: %s", error)
-            for finished in self._handlers:
-                finished.audited_place = None
+            self._announce(None)
             return False
         return True
+
+    def _announce(self, place: str | None) -> None:
+        """Leave the ids of all other databases to the statements of `is_new`."""
+        for finished in self._handlers:
+            finished.audited_place = place
+            finished.awaits_audit = False
 
 
 def auditing(handlers: Sequence[FinishedIds], url: str | None = None) -> AbstractContextManager[None]:
@@ -142,8 +162,13 @@ def auditing(handlers: Sequence[FinishedIds], url: str | None = None) -> Abstrac
     return Audit(url, handlers) if url and handlers else nullcontext()
 
 
+def _place_of_primary(database: Database) -> str:
+    if database.dialect is not SQLITE and database.execute("select pg_is_in_recovery()")[0][0]:
+        raise DatabaseError("the database is a standby, which may lack the latest commits; give the URL of the primary")
+    return os.fsdecode(database.execute(f"select {place_of(database.dialect)}")[0][0])
+
+
 def _check(database: Database, place: str, finished: FinishedIds) -> None:
-    finished.audited_place = place
     batch = finished.take(place.__eq__)
     if not batch:
         return

@@ -94,9 +94,9 @@ def missing_among(dialect: Dialect, entries: Sequence[Entry]) -> tuple[str, Sequ
     parameters = (json.dumps([one.id for one in entries], ensure_ascii=False), entries[0].group, entries[0].topic)
     is_missing = f"(select 1 from {HANDLED} where {_OF_SOURCE} and id = asked.value) is null"  # a join might read all rows of the source
     if dialect is SQLITE:
-        return f"(select group_concat(asked.key, ' ') from json_each(?) as asked where {is_missing})", parameters
+        return f"(select coalesce(group_concat(asked.key, ' '), '') from json_each(?) as asked where {is_missing})", parameters
     asked = "json_array_elements_text(?::text::json) with ordinality as asked (value, number)"
-    indexes = f"(select string_agg((number - 1)::text, ' ') from {asked} where {is_missing})"
+    indexes = f"(select coalesce(string_agg((number - 1)::text, ' '), '') from {asked} where {is_missing})"
     return f"case when current_setting('transaction_isolation') = 'read committed' then {indexes} end", parameters
 
 

@@ -29,7 +29,7 @@ import chronik
 from benchmarks.ports import free_ports
 from chronik._topics.outbox import VARIABLE, attempts, claims, finished
 from tests.conditions import WAIT_S
-from tests.topics.outbox.support import Shop, sql
+from tests.topics.outbox.support import Shop, server, sql
 from tests.topics.outbox.test_settings import pgbouncer
 from tests.topics.outbox.test_using import engine_of
 from tests.topics.support import CHRONIK, environment, started, wait_for_text
@@ -454,6 +454,22 @@ async def test_a_url_causes_no_false_report_and_hides_no_slip(kafka, postgres, s
     assert ("cannot be checked at the outbox's URL" in caplog.text) == (url == "missing")
 
 
+async def test_a_standby_that_lags_causes_no_false_report(kafka, caplog, monkeypatch):
+    with server() as primary:
+        shop = Shop(primary.url())
+        with server("recovery_min_apply_delay=1h", primary=primary) as standby:
+            monkeypatch.setenv(VARIABLE, standby.url())
+            monkeypatch.setattr(finished, "STOP_S", WAIT_S)
+
+            @handler()
+            def work(name, record):
+                with shop.transaction() as connection:
+                    assert record.is_new(using=connection)
+
+            await handle(kafka, "a")
+    assert not missing(caplog.text) and "is a standby" in caplog.text
+
+
 async def test_the_ids_of_one_database_are_not_missed_in_another(kafka, postgres, shop, caplog):
     shops = [shop, Shop(postgres.create_database())]
 
@@ -464,6 +480,42 @@ async def test_the_ids_of_one_database_are_not_missed_in_another(kafka, postgres
 
     await handle(kafka, *"0123")
     assert not missing(caplog.text) and not failures(caplog)
+    assert caplog.text.count("are not checked") == 1
+
+
+@pytest.mark.parametrize("has_url", [False, True])
+async def test_a_slip_above_read_committed_is_not_silent(kafka, shop, caplog, monkeypatch, has_url):
+    """With a URL, the later calls come before the first look at it."""
+    if has_url:
+        monkeypatch.setenv(VARIABLE, shop.url)
+        monkeypatch.setattr(finished, "BATCH_S", WAIT_S)
+        monkeypatch.setattr(finished, "STOP_S", WAIT_S)
+
+    @handler(concurrency=1)
+    def work(name, record):
+        with closing(psycopg.connect(shop.url)) as connection:
+            connection.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+            assert record.is_new(using=connection)
+            if name != "slip":
+                connection.commit()
+
+    await handle(kafka, "slip", "a", "b")
+    assert missing(caplog.text) == (["slip"] if has_url else [])
+    assert caplog.text.count("are not checked") == (0 if has_url else 1)
+
+
+async def test_a_failed_statement_hides_no_earlier_slip(kafka, shop, caplog):
+    @handler(concurrency=1)
+    def work(name, record):
+        with closing(psycopg.connect(shop.url)) as connection:
+            connection.read_only = name == "next" and record.attempt == 1
+            assert record.is_new(using=connection)
+            if name != "slip":
+                connection.commit()
+
+    await handle(kafka, "slip", "next")
+    assert missing(caplog.text) == ["slip"] and len(failures(caplog)) == 1
+    assert "are not checked" not in caplog.text
 
 
 async def test_an_older_snapshot_misses_no_id(kafka, shop, caplog):
