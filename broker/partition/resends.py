@@ -41,9 +41,6 @@ class Resends:
     def __init__(self) -> None:
         self._sequences: dict[Sender, list[int]] = {}
 
-    def __len__(self) -> int:
-        return len(self._sequences)
-
     def note_out_of_sequence(self, sender: Sender, sequence: int) -> bool:
         """Remember a batch that the partition does not expect. Returns whether it is a resend that no earlier batch has preceded."""
         sequences = [known for known in self._sequences.get(sender, ()) if not is_ahead(known, sequence)]

@@ -122,7 +122,7 @@ def test_a_crowd_beyond_the_limit_gets_through(monkeypatch):
     waiting = [(b"", 1, "a", producer_id, 0) for producer_id in range(300)]
     for _ in range(100):
         waiting = [sender for sender in waiting if not memory.note_out_of_sequence(sender, 7)]
-        assert len(memory) <= 100
+        assert len(memory._sequences) <= 100
     assert not waiting
 
 
