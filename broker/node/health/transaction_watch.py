@@ -58,8 +58,8 @@ class TransactionWatch:
         self.problems += self._hanging(now_ms, partitions)[:NAMES_MAX]
 
     def _open(self, transaction: Transaction, wall_ms: int) -> Problem:
-        action = "let its producer end it, or start a producer with that transactional.id; otherwise it is aborted at its timeout"
-        return Problem("transaction_open", NOTICE, _describe(transaction, wall_ms), action, self._node)
+        reason = f"{_describe(transaction, wall_ms)}; it is aborted at that timeout, or when its producer is restarted"
+        return Problem("transaction_open", NOTICE, reason, "wait, or restart the producer with that transactional.id", self._node)
 
     def _late(self, transaction: Transaction, wall_ms: int) -> Problem:
         action = "it ends when these partitions and those of __transaction_state take writes; start missing nodes, or free their disks"
