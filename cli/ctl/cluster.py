@@ -76,7 +76,7 @@ def _code(found: Mapping[str, Any]) -> Exit:
 
 
 def health(session: Session, wait: WaitFlag = None) -> Answer:
-    """Show health with reasons. Exit code 1 if it is not."""
+    """Show health with reasons. Exit code 1 unless the cluster is healthy."""
     found = _wait_for(session, wait, lambda: session.admin().ask("/health").data)
     return Answer(found, [found["status"], *problem_lines(found), *_notice_lines(found)], _code(found))
 
