@@ -18,6 +18,7 @@ _METRICS: tuple[tuple[str, str, str, Callable[[Worker], float]], ...] = (
     ("call_seconds_total", "counter", "Time in the calls that have ended.", lambda worker: worker.call_seconds),
     ("timeouts_total", "counter", "Calls that have passed the timeout.", lambda worker: worker.timeouts.count),
     ("doubtful_ids_total", "counter", "Ids of is_new that are missing, or may not be committed.", lambda worker: worker.finished_ids.doubts),
+    ("unchecked_ids", "gauge", "Ids of is_new that have not been looked for in the database.", lambda worker: worker.finished_ids.unchecked),
     ("running_calls", "gauge", "Calls that run now.", lambda worker: worker.busy),
     ("oldest_call_seconds", "gauge", "Age of the oldest call that runs.", lambda worker: worker.oldest_call_s(monotonic())),
     ("concurrency", "gauge", "Calls that may run at once.", lambda worker: worker.handler.concurrency),

@@ -14,15 +14,16 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
 from chronik._topics.errors import TopicError
 from chronik._topics.outbox.claims import Claim, LoopWaiter, Steps, Waiter, current_task, run_now, take_turn
 from chronik._topics.outbox.cursors import Rows
-from chronik._topics.outbox.finished import FinishedIds, Stored
-from chronik._topics.outbox.handled import Entry
-from chronik._topics.outbox.transactions import State, transaction_for
+from chronik._topics.outbox.finished import FinishedIds
+from chronik._topics.outbox.handled import Entry, select_missing
+from chronik._topics.outbox.transactions import State, Transaction, transaction_for
 from chronik._topics.outbox.using import Query, aquery_in_transaction, is_django, query_in_transaction
 
 log = logging.getLogger("chronik")
@@ -30,7 +31,7 @@ Delivery = tuple[object, ...]
 """The fields of a `Record` that tell its attempt from all others."""
 
 END_S = 5.0
-"""On the event loop, the end of a failed attempt waits so long for a database that hangs. Its rollback then goes on alone."""
+"""On the event loop, the end of an attempt waits so long for a database that hangs. Its rollback then goes on alone."""
 _NOT_COMMITTED = (
     "the handler has returned without committing the transaction of is_new; commit before it returns, or roll back if the value needs no effect"
 )
@@ -65,7 +66,7 @@ class Attempt:
         self._finished = finished
         self._in_test = _in_test.get()
         self._mark = next(_marks)
-        self._stored: dict[str, Stored] = {}
+        self._stored: dict[str, Entry] = {}
         """The new id by its databases, until the attempt ends."""
         _running[self._delivery] = self
 
@@ -76,23 +77,42 @@ class Attempt:
         if transaction is None:
             return _is_new(await run(entry.upsert))
         claim = await take_turn(transaction, self._claims, waiter)
-        batch = self._finished.take_for_statement()
         try:
-            rows = await run(lambda dialect: marked.upsert(dialect, [one.entry for one in batch]))
-            place = claim.transaction.place = os.fsdecode(rows[0][1])
-        except BaseException:
-            self._finished.add(batch)
-            raise
+            rows = await self._upsert_and_check(marked, run, claim)
         finally:
             claim.transaction.notice_statement()
             claim.is_storing = False
-        if batch:
-            self._finished.report_missing(batch, place, rows[0][-1])
+        place = claim.transaction.place
+        xid = _xid_in(rows)
         if _is_new(rows):
             claim.is_new = True
             if place and not self._in_test:
-                self._stored[place] = Stored(place, entry)
+                self._stored[place] = entry._replace(xid=xid)
+        elif place in self._stored and self._stored[place].xid != xid:
+            self._stored[place] = entry  # another delivery may have stored it after a rollback, so an abort proves nothing
         return _is_new(rows)
+
+    async def _upsert_and_check(self, entry: Entry, run: Callable[[Query], Steps[Rows]], claim: Claim) -> Rows:
+        """Look for earlier ids within the upsert. With several databases that takes a second statement, because only the first names the database."""
+        finished = self._finished
+        expected = finished.only_place
+        batch = finished.take_due(expected)
+        try:
+            rows = await run(partial(entry.upsert, earlier=batch))
+            place = claim.transaction.place = os.fsdecode(rows[0][1])
+            answer = rows[0][-1]
+            if place != expected:
+                finished.put_back(expected, batch)
+                expected = place
+                batch = finished.take_due(place)
+                if batch:
+                    answer = (await run(partial(select_missing, batch)))[0][0]
+        except BaseException:
+            finished.put_back(expected, batch)
+            raise
+        if batch:
+            finished.report_missing(place, batch, answer)
+        return rows
 
     def end(self, has_failed: bool) -> None:
         """End it on the thread of a plain function. Raises TopicError if the handler has returned without a commit."""
@@ -108,13 +128,27 @@ class Attempt:
             task = asyncio.create_task(self._end_all(claims, _Ending(has_failed, thread_id, current_task(), LoopWaiter())))
             _endings.add(task)
             task.add_done_callback(_endings.discard)
-            await asyncio.wait([task], timeout=END_S if has_failed else None)
-            is_clean = task.done() and task.result()
+            await asyncio.wait([task], timeout=END_S)
+            is_clean = task.result() if task.done() else not has_failed and self._end_unanswered(claims)
         self._conclude(has_failed, is_clean)
+
+    def _end_unanswered(self, claims: list[Claim]) -> bool:
+        """Return False if there was proof of an open transaction before the database fell silent. Otherwise warn."""
+        if any(claim.transaction.was_open for claim in claims):
+            return False
+        for claim in claims:
+            if not claim.is_released:
+                self._doubt(claim.transaction)
+        return True
+
+    def _doubt(self, transaction: Transaction) -> None:
+        self._stored.pop(transaction.place, None)
+        self._finished.warn(transaction.entry, _MAY_BE_OPEN)
 
     def _conclude(self, has_failed: bool, is_clean: bool) -> None:
         if self._stored and is_clean and not has_failed:
-            self._finished.add(list(self._stored.values()))
+            for place, entry in self._stored.items():
+                self._finished.add(place, entry)
         self._stored.clear()
         if not is_clean and not has_failed:
             raise TopicError(_NOT_COMMITTED)
@@ -150,13 +184,13 @@ class Attempt:
         if claim.is_storing or (may_be_in_use and ending.has_failed):
             return False
         state = await _state_of(claim, ending.waiter)
+        claim.transaction.was_open = state is State.OPEN
         if state is State.ENDED or may_be_of_test:
             claim.release()
             if state is State.OPEN:
                 _warn(claim, "is still open; unless it is the test's own, `chronik run` would roll it back and fail the attempt")
         elif state is State.UNKNOWN:
-            self._stored.pop(claim.transaction.place, None)
-            self._finished.warn(claim.transaction.entry, _MAY_BE_OPEN)
+            self._doubt(claim.transaction)
         elif state is State.OPEN:
             if not may_be_in_use:
                 await _roll_back(claim, ending.waiter)
@@ -226,6 +260,12 @@ async def _store(delivery: Delivery, using: object, entry: Entry, run: Callable[
 def _is_new(rows: Rows) -> bool:
     repeats = rows[0][0]
     return not repeats
+
+
+def _xid_in(rows: Rows) -> int | None:
+    """Return None for SQLite, whose third column is absent or a text."""
+    has_xid = len(rows[0]) > 2 and isinstance(rows[0][2], int)
+    return rows[0][2] if has_xid else None
 
 
 def _warn(claim: Claim, text: str) -> None:

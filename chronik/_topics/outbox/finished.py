@@ -3,7 +3,7 @@
 No driver says how a transaction has ended: a close, a pool and a commit after an error all roll back in silence. A missing id shows each of them.
 It also shows a rollback on purpose, so it is only a warning.
 
-An `Audit` looks on a connection of its own. In a database for which the process has no URL, a later `is_new` looks within its own statement.
+An `Audit` looks on a connection of its own. In a database for which the process has no URL, a later `is_new` in that database looks.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ import logging
 import os
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from typing import Any, NamedTuple
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 
 from chronik._clock import monotonic
 from chronik._topics.outbox import VARIABLE
 from chronik._topics.outbox.database import Database, DatabaseError, open_database
-from chronik._topics.outbox.handled import Entry, missing_among, place_of
+from chronik._topics.outbox.handled import Entry, place_of, select_missing
 from chronik._topics.outbox.tables import SQLITE
 
 log = logging.getLogger("chronik")
 
 BATCH_S = 1.0
 IDS_MAX = 20_000
-"""A handler keeps no more ids for the next batch, and forgets the oldest."""
+PLACES_MAX = 1000
+"""A handler keeps no more ids for the next batch of a database, and no more databases. It forgets the oldest."""
 RETRY_S = 60.0
 STOP_S = 2.0
 """A stop waits so long for the last batch."""
@@ -35,66 +35,85 @@ _MISSING = (
     "commit before a close or the return to a pool, and catch errors of the database outside a savepoint"
 )
 _UNCHECKED = (
-    "Some ids of is_new for group %s in topic %s are not checked, so a missing commit can go unnoticed. The handler uses several databases, "
-    f"or an isolation above read committed. Set {VARIABLE} to have one database checked at any isolation"
+    "The worker stops with %d of the ids of is_new unchecked for group %s in topic %s, so a missing commit could go unnoticed. "
+    f"If {VARIABLE} names the handler's database, the last ids are checked, too"
 )
 
 
-class Stored(NamedTuple):
-    """An id for which `is_new` has returned True, and its database."""
-
-    place: str
-    entry: Entry
-
-
 class FinishedIds:
-    """The ids that one handler has finished, until they are checked. Any thread may use it."""
+    """The ids that one handler has finished, until they are checked. A place names their database. Any thread may use it."""
 
     def __init__(self) -> None:
         self.doubts = 0
         """The number of warnings."""
+        self.unchecked = 0
+        """The number of ids that wait, or were forgotten without a check."""
         self.audited_place: str | None = None
         """The database that an `Audit` checks."""
         self.awaits_audit = False
-        """An `Audit` does not yet know its database. Until then the ids wait, because a statement may be unable to check them."""
-        self._has_skipped_ids = False
-        self._waiting: deque[Stored] = deque(maxlen=IDS_MAX)
-        self._due_s = 0.0
+        """An `Audit` does not yet know its database. Until then the ids wait, because it may spare the handler the work."""
+        self.only_place = ""
+        """The handler's database. It is empty if there are several."""
+        self._source = ("", "")
+        self._waiting: dict[str, deque[Entry]] = {}
+        self._due_s: dict[str, float] = {}
         self._lock = threading.Lock()
 
     def has_ids_in(self, place: str | None) -> bool:
         """Return whether ids of this database wait. None stands for any."""
         with self._lock:
-            return any(place in (None, one.place) for one in self._waiting)
+            return any(self._waiting.values()) if place is None else bool(self._waiting.get(place))
 
-    def add(self, ids: Sequence[Stored]) -> None:
+    def add(self, place: str, entry: Entry) -> None:
         with self._lock:
-            self._waiting.extend(ids)
+            if place not in self._waiting:
+                self._add_place(place)
+                self._source = (entry.group, entry.topic)
+            self._waiting[place].append(entry)
+            self.unchecked += 1
 
-    def take(self, is_wanted: Callable[[str], bool]) -> list[Stored]:
-        """Remove and return the ids whose place is wanted."""
+    def _add_place(self, place: str) -> None:
+        self.only_place = "" if self._waiting else place
+        self._waiting[place] = deque(maxlen=IDS_MAX)
+        if len(self._waiting) > PLACES_MAX:
+            oldest = next(iter(self._waiting))
+            del self._waiting[oldest]
+            self._due_s.pop(oldest, None)
+
+    def take(self, place: str) -> list[Entry]:
+        """Remove and return the ids of a database, for `report_missing` or `put_back`."""
         with self._lock:
-            taken = [one for one in self._waiting if is_wanted(one.place)]
-            self._waiting = deque((one for one in self._waiting if not is_wanted(one.place)), IDS_MAX)
+            waiting = self._waiting.get(place, deque())
+            taken = list(waiting)
+            waiting.clear()
         return taken
 
-    def take_for_statement(self) -> list[Stored]:
-        """Return the batch that the next `is_new` must look for. It is usually empty."""
-        if not self._waiting or self.awaits_audit or monotonic() < self._due_s:
+    def take_due(self, place: str) -> list[Entry]:
+        """Return the batch that an `is_new` in this database must look for. It is usually empty."""
+        is_left_to_audit = self.awaits_audit or place == self.audited_place
+        if is_left_to_audit or not self._waiting.get(place) or monotonic() < self._due_s.get(place, 0):
             return []
-        self._due_s = monotonic() + BATCH_S
-        return self.take(lambda place: place != self.audited_place)
+        self._due_s[place] = monotonic() + BATCH_S
+        return self.take(place)
 
-    def report_missing(self, batch: Sequence[Stored], place: str, answer: Any) -> None:
-        """Report the answer of the database `place` to `missing_among`. It says nothing about the ids of other databases."""
-        skips_ids = answer is None or any(one.place != place for one in batch)
-        if skips_ids and not self._has_skipped_ids:
-            self._has_skipped_ids = True
-            log.warning(_UNCHECKED, batch[0].entry.group, batch[0].entry.topic)
-        for index in (answer or "").split():
-            missing = batch[int(index)]
-            if missing.place == place:
-                self.warn(missing.entry, _MISSING)
+    def put_back(self, place: str, batch: Sequence[Entry]) -> None:
+        with self._lock:
+            self._waiting.get(place, deque()).extend(batch)
+
+    def report_missing(self, place: str, batch: Sequence[Entry], answer: str | bytes) -> None:
+        """Report the answer of the database to `missing_among`. An undecided id waits for the next batch, unless it lacks an `xid`."""
+        indexes = list(map(int, answer.split()))
+        undecided = [batch[~index] for index in indexes if index < 0]
+        self.put_back(place, [entry for entry in undecided if entry.xid])
+        with self._lock:
+            self.unchecked -= len(batch) - len(undecided)
+        for index in indexes:
+            if index >= 0:
+                self.warn(batch[index], _MISSING)
+
+    def report_unchecked(self) -> None:
+        if self.unchecked:
+            log.warning(_UNCHECKED, self.unchecked, *self._source)
 
     def warn(self, entry: Entry, text: str) -> None:
         with self._lock:
@@ -156,10 +175,16 @@ class Audit:
             finished.awaits_audit = False
 
 
-def auditing(handlers: Sequence[FinishedIds], url: str | None = None) -> AbstractContextManager[None]:
-    """Run an `Audit` inside the block, if the process has the URL of an outbox."""
+@contextmanager
+def auditing(handlers: Sequence[FinishedIds], url: str | None = None) -> Iterator[None]:
+    """Run an `Audit` inside the block, if the process has the URL of an outbox. Report at its end how many ids are unchecked."""
     url = url or os.environ.get(VARIABLE)
-    return Audit(url, handlers) if url and handlers else nullcontext()
+    try:
+        with Audit(url, handlers) if url and handlers else nullcontext():
+            yield
+    finally:
+        for finished in handlers:
+            finished.report_unchecked()
 
 
 def _place_of_primary(database: Database) -> str:
@@ -169,13 +194,13 @@ def _place_of_primary(database: Database) -> str:
 
 
 def _check(database: Database, place: str, finished: FinishedIds) -> None:
-    batch = finished.take(place.__eq__)
+    batch = finished.take(place)
     if not batch:
         return
-    expression, parameters = missing_among(database.dialect, [one.entry for one in batch])
+    statement, parameters = select_missing(batch, database.dialect)
     try:
-        rows = database.execute(f"select {expression}", *parameters)
+        rows = database.execute(statement, *parameters)
     except DatabaseError:
-        finished.add(batch)
+        finished.put_back(place, batch)
         raise
-    finished.report_missing(batch, place, rows[0][0])
+    finished.report_missing(place, batch, rows[0][0])

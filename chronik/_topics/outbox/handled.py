@@ -27,6 +27,8 @@ PostgreSQL reports each change to the driver, since version 14. So the driver kn
 _WRITE_MARK = f"set_config('chronik.attempt', ?, true) || set_config('{FLAG}', 'on', true)"
 _MAKE_DURABLE = "case when current_setting('synchronous_commit') not in ('on', 'remote_apply') then set_config('synchronous_commit', 'on', true) end"
 """With a weaker setting, a crash or failover could undo the commit of a job that is finished."""
+_XID_OF_ROW = f"case when own.tableoid = '{HANDLED}'::regclass then own.xmin::text::bigint else txid_current() end"
+"""The number of the savepoint or transaction that has written the row. `xmin` has only its lower 32 bits, and a partitioned table returns none."""
 
 
 class Source(NamedTuple):
@@ -53,6 +55,8 @@ class Entry(NamedTuple):
     keep_s: float
     mark: str = ""
     """The name of the handler's attempt. PostgreSQL keeps it until the transaction ends, or the id is rolled back."""
+    xid: int | None = None
+    """The transaction of PostgreSQL that has stored the id, if its abort means that the id is missing."""
 
     @property
     def key(self) -> tuple[str, str, str]:
@@ -61,14 +65,15 @@ class Entry(NamedTuple):
     def upsert(self, dialect: Dialect, earlier: Sequence[Entry] = ()) -> tuple[str, Sequence[object]]:
         """Return the statement and its parameters. Its row begins with how often the id came before, and `place_of`.
 
-        With earlier entries, its last column is `missing_among` them.
+        With a mark, PostgreSQL adds the `xid`. With earlier entries, its last column is `missing_among` them.
         """
         statement = f"""insert into {HANDLED} as own (group_name, topic, id, sent, keep, seen) values (?, ?, ?, ?, ?, {dialect.now_s})
         on conflict (group_name, topic, id) do update set repeats = own.repeats + 1, keep = excluded.keep, seen = excluded.seen
         returning repeats, {place_of(dialect)}"""
         parameters: list[object] = [*self.key, self.sent_s, self.keep_s]
         if dialect is not SQLITE and self.mark:
-            statement += f", coalesce({_MAKE_DURABLE}, '') || {_WRITE_MARK}"  # each further column costs the driver time
+            settings = f"coalesce({_MAKE_DURABLE}, '') || {_WRITE_MARK}"
+            statement += f", case when {settings} is not null then {_XID_OF_ROW} end"  # each further column costs the driver time
             parameters.append(self.mark)
         elif dialect is not SQLITE:
             statement += f", {_MAKE_DURABLE}"
@@ -89,7 +94,8 @@ def place_of(dialect: Dialect) -> str:
 def missing_among(dialect: Dialect, entries: Sequence[Entry]) -> tuple[str, Sequence[object]]:
     """Return an expression and its parameters. Its text lists the indexes of the entries that have no row. All must have one source.
 
-    It is null above `read committed`, where the snapshot may be too old, and a read could make other transactions fail.
+    Above `read committed` the snapshot may be too old, and a read could make other transactions fail. There it looks for aborted transactions,
+    and lists `~index` for an entry that it cannot decide.
     """
     parameters = (json.dumps([one.id for one in entries], ensure_ascii=False), entries[0].group, entries[0].topic)
     is_missing = f"(select 1 from {HANDLED} where {_OF_SOURCE} and id = asked.value) is null"  # a join might read all rows of the source
@@ -97,7 +103,18 @@ def missing_among(dialect: Dialect, entries: Sequence[Entry]) -> tuple[str, Sequ
         return f"(select coalesce(group_concat(asked.key, ' '), '') from json_each(?) as asked where {is_missing})", parameters
     asked = "json_array_elements_text(?::text::json) with ordinality as asked (value, number)"
     indexes = f"(select coalesce(string_agg((number - 1)::text, ' '), '') from {asked} where {is_missing})"
-    return f"case when current_setting('transaction_isolation') = 'read committed' then {indexes} end", parameters
+    xid = "txid_current() - ((txid_current() - value::bigint) & 4294967295)"  # with all 64 bits, and never in the future, which is an error
+    status = f"case when {xid} > 0 then txid_status({xid}) end"
+    verdict = f"case {status} when 'committed' then null when 'aborted' then number - 1 else -number end"
+    by_status = f"(select coalesce(string_agg(({verdict})::text, ' '), '') from {asked})"
+    expression = f"case when current_setting('transaction_isolation') = 'read committed' then {indexes} else {by_status} end"
+    return expression, (*parameters, json.dumps([one.xid for one in entries]))
+
+
+def select_missing(entries: Sequence[Entry], dialect: Dialect) -> tuple[str, Sequence[object]]:
+    """Return `missing_among` as a statement of its own."""
+    expression, parameters = missing_among(dialect, entries)
+    return f"select {expression}", parameters
 
 
 class Handled:

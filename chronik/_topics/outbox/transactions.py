@@ -49,6 +49,8 @@ class Transaction:
         """The database that has the id; see `handled.place_of`."""
         self.django: Any = None
         """Django's connection around that of the driver."""
+        self.was_open = False
+        """The last word of the database, in case it now hangs."""
 
     def is_in_atomic_block(self) -> bool:
         """Return whether Django will end it. The block may be that of a test, around the worker."""
@@ -100,13 +102,13 @@ class _Libpq(Transaction):
     async def state(self) -> State:
         if self._is_aborted():
             return State.ABORTED
-        has_flag = not self.is_busy() and self.connection.info.parameter_status(FLAG) == "on"
+        self.was_open = not self.is_busy() and self.connection.info.parameter_status(FLAG) == "on"
         try:
             rows = await query_on_async_cursor(self.connection, READ_MARK, ()) if self.is_async else query_on_cursor(self.connection, READ_MARK, ())
         except self.connection.InternalError:  # a statement of another call has failed meanwhile
             return State.ABORTED
         except self.connection.OperationalError:  # the connection is lost, and the flag was the database's last word
-            return State.OPEN if has_flag else State.UNKNOWN
+            return State.OPEN if self.was_open else State.UNKNOWN
         return State.OPEN if rows[0][0] in (self.entry.mark, self.entry.mark.encode()) else State.ENDED
 
 
@@ -127,6 +129,7 @@ class _Asyncpg(Transaction):
         return self.is_in_any() and getattr(self.connection.get_settings(), FLAG, None) != "off"
 
     async def state(self) -> State:
+        self.was_open = getattr(self.connection.get_settings(), FLAG, None) == "on"
         try:
             mark = await self.connection.fetchval(READ_MARK)
         except sys.modules["asyncpg"].InFailedSQLTransactionError:

@@ -27,7 +27,9 @@ from sqlalchemy.ext import asyncio as sa_async
 
 import chronik
 from benchmarks.ports import free_ports
-from chronik._topics.outbox import VARIABLE, attempts, claims, finished
+from chronik._topics.outbox import VARIABLE, attempts, claims, finished, transactions
+from chronik._topics.outbox.handled import Entry, select_missing
+from chronik._topics.outbox.using import query_in_transaction
 from tests.conditions import WAIT_S
 from tests.topics.outbox.support import Shop, server, sql
 from tests.topics.outbox.test_settings import pgbouncer
@@ -470,38 +472,129 @@ async def test_a_standby_that_lags_causes_no_false_report(kafka, caplog, monkeyp
     assert not missing(caplog.text) and "is a standby" in caplog.text
 
 
-async def test_the_ids_of_one_database_are_not_missed_in_another(kafka, postgres, shop, caplog):
-    shops = [shop, Shop(postgres.create_database())]
+async def test_each_of_several_databases_has_its_ids_checked(kafka, postgres, shop, tmp_path, caplog):
+    urls = [shop.url, Shop(postgres.create_database()).url, Shop(f"sqlite:///{tmp_path}/shop.db").url]
 
     @handler(concurrency=1)
     def work(name, record):
-        with shops[int(name) % 2].transaction() as connection:
+        url = urls[int(name) % 3]
+        with closing(sqlite3.connect(url.removeprefix("sqlite:///")) if url.startswith("sqlite") else psycopg.connect(url)) as connection:
             assert record.is_new(using=connection)
+            if name not in "045":
+                connection.commit()
 
-    await handle(kafka, *"0123")
-    assert not missing(caplog.text) and not failures(caplog)
-    assert caplog.text.count("are not checked") == 1
+    await handle(kafka, *"012345678")
+    assert missing(caplog.text) == list("045") and not failures(caplog)
+    assert "stops with 3 of the ids" in caplog.text
 
 
-@pytest.mark.parametrize("has_url", [False, True])
-async def test_a_slip_above_read_committed_is_not_silent(kafka, shop, caplog, monkeypatch, has_url):
-    """With a URL, the later calls come before the first look at it."""
+def test_without_a_url_the_last_ids_are_counted(kafka, shop, tmp_path):
+    (tmp_path / "forgetful.py").write_text(FORGETFUL)
+    (port,) = free_ports(1)
+    jobs.send("last", id="last")
+    with started(tmp_path, kafka.celery_url(), "env", f"SHOP={shop.url}", *CHRONIK, "run", "forgetful", "--port", str(port)) as process:
+        asyncio.run(until(lambda: kafka.lag("g") == 0))
+        metrics = httpx.get(f"http://127.0.0.1:{port}/metrics", timeout=WAIT_S).text
+        process.terminate()
+        assert process.wait(WAIT_S) == 0
+    assert re.search(r"^chronik_handler_unchecked_ids\{.*\} 1$", metrics, re.MULTILINE)
+    assert re.search(f"stops with 1 of the ids .* group g in topic jobs.*{VARIABLE}", (tmp_path / "log").read_text())
+
+
+def set_isolation(shop, level):
+    sql(shop.url, f"alter database {shop.url.rpartition('/')[2]} set default_transaction_isolation = '{level}'")
+
+
+@pytest.mark.parametrize(("level", "has_url"), [("repeatable read", False), ("serializable", False), ("serializable", True)])
+async def test_a_slip_above_read_committed_is_reported(kafka, shop, caplog, monkeypatch, level, has_url):
+    set_isolation(shop, level)
+    kinds = blocking_kinds(shop)
     if has_url:
         monkeypatch.setenv(VARIABLE, shop.url)
-        monkeypatch.setattr(finished, "BATCH_S", WAIT_S)
         monkeypatch.setattr(finished, "STOP_S", WAIT_S)
 
     @handler(concurrency=1)
     def work(name, record):
-        with closing(psycopg.connect(shop.url)) as connection:
-            connection.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        kind, end = name.split("/")
+        with closing(kinds[kind]()) as connection:
+            run(connection, "savepoint own")
             assert record.is_new(using=connection)
-            if name != "slip":
-                connection.commit()
+            run(connection, f"{end} savepoint own" if end in ("rollback to", "release") else end)
+            connection.commit()
+
+    lost = [f"{kind}/{end}" for kind in kinds for end in ("rollback", "rollback to")]
+    await handle(kafka, *lost, *(f"{kind}/{end}" for kind in kinds for end in ("commit", "release")))
+    assert missing(caplog.text) == sorted(lost) and not failures(caplog)
+    assert ("stops with" in caplog.text) != has_url
+
+
+async def test_asyncpg_reports_a_slip_above_read_committed(kafka, shop, caplog):
+    set_isolation(shop, "serializable")
+
+    @handler(concurrency=1)
+    async def work(name, record):
+        with suppress(LookupError):
+            async with pooled_block(shop) as connection:
+                assert await record.ais_new(using=connection)
+                if name == "slip":
+                    raise LookupError
+
+    await handle(kafka, "a", "slip", "b")
+    assert missing(caplog.text) == ["slip"] and not failures(caplog)
+
+
+def test_a_transaction_that_runs_or_lies_in_the_future_stays_undecided(shop, caplog):
+    """After a failover, the database may not have reached the number."""
+    set_isolation(shop, "serializable")
+    ids = finished.FinishedIds()
+    with closing(psycopg.connect(shop.url)) as slow, closing(psycopg.connect(shop.url)) as connection:
+
+        def check():
+            batch = ids.take("shop")
+            ((answer,),) = query_in_transaction(connection, partial(select_missing, batch))
+            ids.report_missing("shop", batch, answer)
+
+        ((xid,),) = slow.execute("select txid_current()")
+        ids.add("shop", Entry("g", "jobs", "slow", 0, 0, xid=xid))
+        ids.add("shop", Entry("g", "jobs", "future", 0, 0, xid=xid + 10**6))
+        check()
+        assert (ids.unchecked, missing(caplog.text)) == (2, [])
+        slow.rollback()
+        check()
+        assert (ids.unchecked, missing(caplog.text)) == (1, ["slow"])
+        assert not connection.execute("select 1 from pg_locks where mode = 'SIReadLock' and pid = pg_backend_pid()").fetchall()
+
+
+async def test_a_repeated_transaction_that_another_delivery_has_overtaken_is_no_slip(kafka, shop, caplog):
+    set_isolation(shop, "serializable")
+
+    @handler(concurrency=1)
+    def work(name, record):
+        with closing(psycopg.connect(shop.url)) as connection:
+            assert record.is_new(using=connection)
+            connection.rollback()
+            shop.execute(f"insert into chronik_outbox_handled values ('g', 'jobs', '{name}', 0, 0, 0)")
+            assert not record.is_new(using=connection)
+
+    await handle(kafka, "a", "b")
+    assert not missing(caplog.text) and not failures(caplog)
+
+
+async def test_the_table_may_be_partitioned(kafka, shop, caplog):
+    set_isolation(shop, "serializable")
+    shop.execute("alter table chronik_outbox_handled rename to part")
+    shop.execute("create table chronik_outbox_handled (like part including all) partition by list (topic)")
+    shop.execute("alter table chronik_outbox_handled attach partition part default")
+
+    @handler(concurrency=1)
+    def work(name, record):
+        with psycopg.connect(shop.url) as connection:
+            assert record.is_new(using=connection)
+            if name == "slip":
+                connection.rollback()
 
     await handle(kafka, "slip", "a", "b")
-    assert missing(caplog.text) == (["slip"] if has_url else [])
-    assert caplog.text.count("are not checked") == (0 if has_url else 1)
+    assert missing(caplog.text) == ["slip"] and not failures(caplog)
 
 
 async def test_a_failed_statement_hides_no_earlier_slip(kafka, shop, caplog):
@@ -515,7 +608,7 @@ async def test_a_failed_statement_hides_no_earlier_slip(kafka, shop, caplog):
 
     await handle(kafka, "slip", "next")
     assert missing(caplog.text) == ["slip"] and len(failures(caplog)) == 1
-    assert "are not checked" not in caplog.text
+    assert "stops with 1 of the ids" in caplog.text
 
 
 async def test_an_older_snapshot_misses_no_id(kafka, shop, caplog):
@@ -739,6 +832,40 @@ async def test_a_failed_attempt_ends_in_time_while_the_database_hangs(kafka, pos
             postgres.send_signal(signal.SIGCONT)
             await handling
     assert effects(shop) == {"a": 1} and failures(caplog) == ["away"]
+
+
+@pytest.mark.parametrize("kind", ["psycopg", "asyncpg", "asyncpg session", "without the flag"])
+async def test_an_attempt_without_a_commit_ends_in_time_while_the_database_hangs(kafka, postgres, shop, caplog, monkeypatch, kind):
+    """Without proof it only warns. PostgreSQL 12 and 13 report no flag."""
+    monkeypatch.setattr(attempts, "END_S", 0.2)
+    has_proof = kind != "without the flag"
+    if not has_proof:
+        monkeypatch.setattr(transactions, "FLAG", "unreported")
+    made = asynchronous_kinds(prepare(shop))[kind if has_proof else "psycopg"]()
+    connection = await made if inspect.isawaitable(made) else made
+
+    @handler()
+    async def work(name, record):
+        if kind == "asyncpg":
+            await until(lambda: not attempts._endings)  # it refuses a statement while another runs
+            await connection.execute("begin")
+        if await record.ais_new(using=connection):
+            await insert(connection, name)
+        if record.attempt == 1:
+            postgres.send_signal(signal.SIGSTOP)
+        else:
+            await (connection.execute("commit") if kind == "asyncpg" else connection.commit())
+
+    handling = asyncio.create_task(handle(kafka, "a"))
+    try:
+        await until(lambda: failures(caplog) or "cannot confirm" in caplog.text)
+    finally:
+        postgres.send_signal(signal.SIGCONT)
+        await handling
+        await until(lambda: not attempts._endings)
+        await connection.close()
+    assert effects(shop)["a"] == has_proof and [NOT_COMMITTED in text for text in failures(caplog)] == [True] * has_proof
+    assert ("cannot confirm" in caplog.text) != has_proof
 
 
 @pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
