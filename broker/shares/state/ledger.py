@@ -27,7 +27,7 @@ from broker.shares.state.failure_tally import FailureTally
 from broker.shares.state.letter_history import LetterHistory
 from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import Ending, Verdict
+from chronik._kafka.sharing import Verdict
 
 RUNS_PER_STEP = 500
 """So many waiting runs become ready, or are forgotten, in one turn of the event loop."""
@@ -205,11 +205,11 @@ class Ledger:
     def note_return(self, first: int, stop: int) -> None:
         """Keep these jobs from a further delivery, because a call has returned after its lock was lost. `reclaim` must follow."""
         for run in self.waiting.between(first, stop):
-            if not run.cause and run.ending >= Ending.INTERRUPTED:
+            if not run.cause and run.was_delivered:
                 self.wake(run, range(max(run.first, first), min(run.stop, stop)))
         for locks in self.locks.values():
             for place in range(self._cut(locks, first), self._cut(locks, stop)):
-                if self.runs[locks[place].first].ending >= Ending.INTERRUPTED:
+                if self.runs[locks[place].first].was_delivered:
                     locks[place] = locks[place]._replace(is_done=True)
 
     def _take_ready(self, first: int, stop: int) -> list[Run]:

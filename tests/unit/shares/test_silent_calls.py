@@ -80,3 +80,25 @@ def test_a_late_accept_ends_the_backoff_after_a_lost_lock(order):
     assert not first.say(0, Verdict.ACCEPT)
     assert first.take() == {1: (1, Ending.NONE)}
     assert totals(bench) == (1, 0)
+
+
+@pytest.mark.parametrize("order", [ON, OFF])
+@pytest.mark.parametrize("is_postponed", [False, True])
+def test_a_late_accept_ends_the_backoff_after_the_second_call_has_failed(order, is_postponed):
+    bench, first, second = interrupted(order)
+    second.release(0, delay_ms=60_000, is_postponed=is_postponed)
+    send(bench, "k")
+    assert not first.say(0, Verdict.ACCEPT)
+    assert first.take() == {1: (1, Ending.NONE)}
+    assert totals(bench) == (1, 0)
+
+
+@pytest.mark.parametrize("order", [ON, OFF])
+@pytest.mark.parametrize("is_postponed", [False, True])
+def test_a_late_accept_counts_while_a_third_call_runs(order, is_postponed):
+    bench, first, second = interrupted(order)
+    second.release(0, is_postponed=is_postponed)
+    assert list(second.take()) == [0]
+    assert first.say(0, Verdict.ACCEPT) == ErrorCode.INVALID_RECORD_STATE
+    assert not second.say(0, Verdict.REJECT)
+    assert totals(bench) == (1, 0)
