@@ -6,10 +6,12 @@ import pytest
 
 from chronik._kafka.client.sharing.holdings import GATHER_S, QUIET_GATHER_S
 from chronik._kafka.client.sharing.session import HEAD_START_S
+from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated import share_acknowledge
 from chronik._kafka.protocol._generated.share_acknowledge import ShareAcknowledgeRequest
 from chronik._kafka.protocol._generated.share_fetch import ShareFetchRequest
 from chronik._kafka.sharing import Verdict
-from tests.unit.client.test_share_head_start import Scene
+from tests.unit.client.test_share_head_start import SOURCE, Scene
 
 ROUNDING_S = 1e-9
 
@@ -43,6 +45,12 @@ class QuietScene(Scene):
             self.now_s = max(self.now_s, self.due_s)
             self.step()
         self.now_s = until_s
+
+    def refuse(self, number):
+        """Answer a ShareAcknowledge request as a leader does whose locks have expired."""
+        partition = share_acknowledge.PartitionData(partition_index=0, error_code=ErrorCode.INVALID_RECORD_STATE)
+        topic = share_acknowledge.ShareAcknowledgeTopicResponse(topic_id=SOURCE.topic_id, partitions=[partition])
+        self._channel.responses.append((number, share_acknowledge.ShareAcknowledgeResponse(responses=[topic])))
 
     def reported(self):
         """Return the offsets with a final verdict, for each request that has some."""
@@ -139,3 +147,16 @@ def test_a_call_that_returns_after_the_loss_of_its_lock_is_accepted(scene, has_c
     scene.wait(QUIET_GATHER_S)
     assert scene.reported()[-1] == [job.record.offset]
     assert scene.holdings.take() is None
+
+
+def test_a_call_that_returns_while_its_renewal_is_refused_is_accepted(scene):
+    """The call and the pump wake up together when C code releases the GIL."""
+    scene.holdings.lose_all(SOURCE)
+    job = scene.deliver()
+    scene.holdings.renew(scene.now_s)
+    assert scene.step() == [ShareAcknowledgeRequest]
+    scene.settle(job)
+    scene.refuse(len(scene.requests))
+    scene.step()
+    scene.wait(QUIET_GATHER_S)
+    assert scene.reported() == [[0], [job.record.offset]]

@@ -317,8 +317,12 @@ class SharePump:
                 self._holdings.doubt(jobs, now_s)
         elif is_gone:
             is_cancelled = error.message == CANCELLED
+            job, refused = acks[0]
             with self._lock:
-                was_taken = self._holdings.lose(jobs[0], is_cancelled)
+                has_returned_since = refused.keeps_lock and job.verdict == Verdict.ACCEPT
+                if has_returned_since and not is_cancelled:
+                    return  # the leader must still hear the accept
+                was_taken = self._holdings.lose(job, is_cancelled)
             if self._holdings.lost:
                 self._on_jobs()
             if was_taken and not is_cancelled:
