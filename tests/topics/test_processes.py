@@ -679,6 +679,15 @@ def test_a_handler_without_a_timeout_may_hold_the_gil(shop, flags):
 
 
 @pytest.mark.slow
+def test_a_parent_replaces_a_process_that_a_call_without_a_timeout_has_frozen_for_good(shop):
+    shop.write(more="rules.UNTIMED_FROZEN_S = 4")
+    untimed.send("freeze")
+    with shop.run("--processes", "1"):
+        shop.wait_for("frozen for 4 s")
+        shop.wait_for("began freeze", 2)
+
+
+@pytest.mark.slow
 def test_a_suspension_does_not_end_a_process(shop):
     shop.write(more="rules.FROZEN_S = 4")
     timed.send("long")

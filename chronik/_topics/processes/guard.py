@@ -1,6 +1,7 @@
 """Watches a worker process from inside, and decides whether it hangs (docs/adr/0155).
 
-It hangs only if a call has passed its own timeout, and the command has made timeouts binding. Whatever else stops its event loop gets a warning.
+It hangs only if a call has passed its own timeout, and the command has made timeouts binding. Such a command also ends a process that is frozen
+for minutes. Whatever else stops its event loop gets a warning.
 """
 
 from __future__ import annotations
@@ -44,6 +45,11 @@ def limit_s(timeout_s: float | None, is_binding: bool) -> float:
     return timeout_s + GRACE_S if is_binding else max(timeout_s + GRACE_S, rules.FROZEN_S)
 
 
+def freeze_limit_s(timeout_s: float | None, is_binding: bool) -> float:
+    """Return the same for a process without any sign of life."""
+    return rules.UNTIMED_FROZEN_S if timeout_s is None and is_binding else limit_s(timeout_s, is_binding)
+
+
 class Guard:
     """A guard has a thread that watches the event loop, and a keeper that watches that thread. Make it after the application is imported."""
 
@@ -56,7 +62,7 @@ class Guard:
         self._starting_s = 0.0
         self._warn_of_start_at_s = rules.SLOW_START_S
         self._stalls = 0
-        self._keeping = Keeping(workers, [limit_s(worker.handler.timeout_s, is_binding) for worker in workers], link)
+        self._keeping = Keeping(workers, [freeze_limit_s(worker.handler.timeout_s, is_binding) for worker in workers], link)
         self._keeping.set_exempt(True)  # a lifespan has no timeout
         stop.last_steps.append(self._keeping.name_children)
         start_thread(self._keep_watching)

@@ -14,6 +14,8 @@ SLOW_START_S = 30.0
 """A start that takes so long gets a warning."""
 FROZEN_S = 180.0
 """Unless timeouts bind, a process ends only after so long without a sign of life."""
+UNTIMED_FROZEN_S = 300.0
+"""Where timeouts bind, a call without one may freeze its process for so long. Otherwise one job could stop all processes for good."""
 
 
 def stop_signals(with_hangup: bool) -> list[int]:

@@ -11,8 +11,8 @@ from chronik._kafka.sharing import Ending
 from chronik._topics.calling import PULSE
 from chronik._topics.processes import keeper, totals
 from chronik._topics.processes.children import BACKOFF_S_MAX, Place
-from chronik._topics.processes.guard import GRACE_S, limit_s
-from chronik._topics.processes.rules import FROZEN_S
+from chronik._topics.processes.guard import GRACE_S, freeze_limit_s
+from chronik._topics.processes.rules import FROZEN_S, UNTIMED_FROZEN_S
 
 HANDLERS = {"quick": 3, "slow": 30, "hourly": 3600, "untimed": None}
 NEVER = None
@@ -25,7 +25,7 @@ def frozen_s(monkeypatch, busy, is_binding, is_stopped=False):
     monkeypatch.setattr(keeper, "_maybe_signal", lambda pid, number: signals.append(number))
     monkeypatch.setattr(keeper, "_is_stopped", lambda pid: is_stopped)
     signs = bytearray(byte for name in HANDLERS for byte in (name in busy, 0))
-    one = keeper.Keeper(0, signs, [limit_s(timeout_s, is_binding) for timeout_s in HANDLERS.values()], FROZEN_S)
+    one = keeper.Keeper(0, signs, [freeze_limit_s(timeout_s, is_binding) for timeout_s in HANDLERS.values()], FROZEN_S)
     for _ in range(3):  # the silences before a pulse do not add up
         one.tick()
     signs[PULSE] = 1
@@ -43,8 +43,8 @@ def frozen_s(monkeypatch, busy, is_binding, is_stopped=False):
         (["quick", "slow"], 30 + GRACE_S, FROZEN_S),
         (["quick", "hourly"], 3600 + GRACE_S, 3600 + GRACE_S),
         ([], FROZEN_S, FROZEN_S),
-        (["untimed"], NEVER, NEVER),
-        (["untimed", "quick"], NEVER, NEVER),
+        (["untimed"], UNTIMED_FROZEN_S, NEVER),
+        (["untimed", "quick"], UNTIMED_FROZEN_S, NEVER),
     ],
 )
 def test_a_frozen_process_ends_only_when_each_running_call_has_passed_its_timeout(monkeypatch, busy, binding_s, otherwise_s):
