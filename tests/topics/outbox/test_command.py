@@ -40,7 +40,7 @@ def test_the_port_of_the_handlers_has_the_health_and_the_metrics_of_the_relay(ka
         kafka.wait_for(lambda: health(port) == "200 ok", PATIENCE_S)
         found = metrics(port)
         assert found['chronik_handler_up{handler="app.work",topic="other",group="g"}'] == 1
-        assert metrics(metrics_port) == {name: value for name, value in found.items() if not name.startswith("chronik_handler_")}
+        assert metrics(metrics_port) == {name: value for name, value in found.items() if not name.startswith(("chronik_handler_", "chronik_run_"))}
         assert found["relay_up"] == 1 and "chronik_outbox_relay_up 1.0" in httpx.get(f"http://127.0.0.1:{metrics_port}/").text
 
         with kafka.fail("Produce", "NOT_ENOUGH_REPLICAS"):
