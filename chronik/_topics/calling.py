@@ -24,7 +24,7 @@ Result = TypeVar("Result")
 _ENDED = object()
 SIGNS_BYTES = 2
 BUSY = 0
-"""This byte of a handler's signs is 1 while it has calls."""
+"""The byte of a handler's signs that is 1 while the handler has calls."""
 PULSE = 1
 """A call sets this byte when it begins or returns."""
 

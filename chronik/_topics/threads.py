@@ -84,7 +84,7 @@ class _Dispensable(threading.Thread):
 
 
 class Threads:
-    """This pool serves all handlers that run together. Call its methods on the event loop. Python's exit waits for its work if it `is_awaited`."""
+    """The pool of all handlers that run together. Call its methods on the event loop. Python's exit waits for its work if it `is_awaited`."""
 
     def __init__(self, is_awaited: bool = True) -> None:
         self._is_awaited = is_awaited

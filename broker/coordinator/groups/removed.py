@@ -23,7 +23,7 @@ MEMBERS_MAX = 10_000
 
 
 class _Removed(NamedTuple):
-    """`rejoin_ms`: the time that the member may take to join again."""
+    """A removed member. `rejoin_ms`: the time that the member may take to join again."""
 
     client_id: str
     rejoin_ms: int

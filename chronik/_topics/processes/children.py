@@ -36,9 +36,9 @@ class Child:
         self.status: dict[str, Any] = IMPORTING
         """The last that `Supervised.report` has sent."""
         self.crash = ""
-        """Its keeper has reported these stacks."""
+        """The stacks that the keeper has reported."""
         self.suspect: str | None = None
-        """Its last call for a job that may have crashed an earlier process."""
+        """The last call for a job that may have crashed an earlier process."""
         self.silent_s = 0.0
         """The time since the last status."""
         self.starting_s = 0.0

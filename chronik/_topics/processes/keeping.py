@@ -54,7 +54,7 @@ class Keeping:
         self._signs[BUSY] = is_exempt
 
     def name_children(self) -> None:
-        """They have another parent once this process has ended, and the keeper's last look may have missed the youngest."""
+        """Name the children to the keeper. They get another parent when this process ends, and its last look may have missed some."""
         if os.getpid() == self._pid:
             with suppress(OSError):  # somebody has killed the keeper
                 os.write(self._pipe, f"\n{keeper.descendants(self._pid)}\n".encode())

@@ -58,7 +58,7 @@ class Job:
     ending: int = Ending.UNKNOWN
     """Its last delivery has had this `Ending`."""
     leader_epoch: int = NO_LEADER_EPOCH
-    """Its record was written in this epoch, or earlier."""
+    """The latest epoch in which the record can have been written."""
     repeats_attempt: bool = False
     """The leader has counted a crash that another job may have caused. This delivery has the number of that one, and its failure counts no more."""
 
