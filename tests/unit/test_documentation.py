@@ -11,6 +11,8 @@ import pytest
 from tests.unit.manual import PAGES, ROOT
 
 FOLDERS = "admin_api|benchmarks|broker|chronik|cli|client|gateway|deploy|docs|raft|tests|wal"
+PRINTED_LINK = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
+ONLY_FOR_OLD_LINKS = {ROOT / "docs/reference/kraft-ctl.md"}
 
 
 def links(page: Path) -> Iterator[Path]:
@@ -18,6 +20,18 @@ def links(page: Path) -> Iterator[Path]:
     for target in re.findall(r"\]\(([^)#:]+)[)#]", page.read_text()):
         path = (page.parent / target).resolve()
         yield path / "README.md" if path.is_dir() else path
+
+
+def anchors(page: Path) -> list[str]:
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return [re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in headings]
+
+
+def printed_links() -> set[str]:
+    """The pages and headings that this tree's sources name, and those of the releases."""
+    released = (ROOT / "tests/releases/printed_links.txt").read_text().split()
+    sources = [path for folder in ("admin_api", "broker", "chronik", "cli", "gateway") for path in (ROOT / folder).rglob("*.py")]
+    return {*released, *(link for path in sources for link in PRINTED_LINK.findall(path.read_text()))}
 
 
 def file_map() -> Iterator[str]:
@@ -45,10 +59,16 @@ def test_links_and_paths_exist(page: Path) -> None:
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_headings_and_make_targets_exist(page: Path) -> None:
     for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", page.read_text()):
-        headings = re.findall(r"^#+ (.*)", (page.parent / (target or page.name)).read_text(), re.MULTILINE)
-        assert anchor in [re.sub(r"[^\w -]", "", one).lower().replace(" ", "-") for one in headings]
+        assert anchor in anchors(page.parent / (target or page.name))
     makefile = (ROOT / "Makefile").read_text()
     assert [target for target in re.findall(r"`make ([\w-]+)", page.read_text()) if f"\n{target}:" not in makefile] == []
+
+
+def test_links_that_messages_print_still_work():
+    for link in printed_links():
+        page, _, anchor = link.partition("#")
+        assert (ROOT / page).exists(), link
+        assert not anchor or anchor in anchors(ROOT / page), link
 
 
 def test_the_file_map_names_existing_files() -> None:
@@ -62,14 +82,14 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
     while new:
         reached |= new
         new = {path for page in new if page.suffix == ".md" for path in links(page)} - reached
-    assert set(PAGES) <= reached
+    assert set(PAGES) - ONLY_FOR_OLD_LINKS <= reached
 
 
 def test_the_contents_list_each_page_for_users_once():
     contents = (ROOT / "docs" / "README.md").read_text().partition("\n## Contents\n")[2].partition("\n## ")[0]
     listed = [ROOT / "docs" / name for name in re.findall(r"\]\((\w.+?)\)", contents)]
     pages = {page for folder in ("getting-started", "guides", "operations", "reference") for page in (ROOT / "docs" / folder).glob("*.md")}
-    assert sorted(listed) == sorted(pages - {ROOT / "docs/operations/upgrade-from-older.md"})
+    assert sorted(listed) == sorted(pages - ONLY_FOR_OLD_LINKS - {ROOT / "docs/operations/upgrade-from-older.md"})
 
 
 def test_the_readme_shows_the_broker_before_the_job_queue():
