@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, wraps
@@ -10,6 +11,8 @@ from weakref import WeakKeyDictionary
 
 from duckdb import ConversionException, DuckDBPyConnection, DuckDBPyRelation, InvalidInputException
 
+from chronik._sql.errors import SqlWarning
+from chronik._sql.pitfalls import WHOLE_ROWS
 from chronik._sql.shapes import Objects
 from chronik._sql.types import DIGITS_MAX
 
@@ -17,6 +20,7 @@ _UNPRINTED = ("_headers", "_tombstone", "_error", "_raw", "_schema_id", "_schema
 """DuckDB leaves out the middle of a table that is too wide. These would be printed in place of the fields."""
 _COMBINING = ("join", "cross", "union", "union_by_name", "except_", "intersect")
 _OF_SETS = ("union", "except_", "intersect")
+_COMPARING = ("distinct", "except_", "intersect")
 _READING = ("fetchall", "fetchnumpy", "df", "pl", "to_arrow_table", "show")
 
 
@@ -69,6 +73,7 @@ def _result_class() -> type:
     members: dict[str, Any] = {"__slots__": (), "__str__": _advising(_printed), "__repr__": _advising(_printed)}
     members |= {name: _combining(getattr(DuckDBPyRelation, name)) for name in _COMBINING if hasattr(DuckDBPyRelation, name)}
     members |= {name: _advising(getattr(DuckDBPyRelation, name)) for name in _READING if hasattr(DuckDBPyRelation, name)}
+    members |= {name: _comparing(members.get(name) or getattr(DuckDBPyRelation, name)) for name in _COMPARING if hasattr(DuckDBPyRelation, name)}
     return type("DuckDBPyRelation", (DuckDBPyRelation,), members)
 
 
@@ -82,6 +87,20 @@ def _advising(read: Callable[..., Any]) -> Callable[..., Any]:
             raise
 
     return method
+
+
+def _comparing(compare: Callable[..., DuckDBPyRelation]) -> Callable[..., DuckDBPyRelation]:
+    @wraps(compare)
+    def method(self: DuckDBPyRelation, *arguments: Any, **options: Any) -> DuckDBPyRelation:
+        if _has_whole_rows(self):
+            warnings.warn(WHOLE_ROWS, SqlWarning, stacklevel=2)
+        return compare(self, *arguments, **options)
+
+    return method
+
+
+def _has_whole_rows(relation: DuckDBPyRelation) -> bool:
+    return {"_partition", "_offset", "_timestamp", *_UNPRINTED[:4]} <= set(relation.columns)
 
 
 def _combining(combine: Callable[..., DuckDBPyRelation]) -> Callable[..., DuckDBPyRelation]:
@@ -124,7 +143,7 @@ def _with_scales(relation: DuckDBPyRelation, scales: Mapping[int, int]) -> DuckD
 def _printed(relation: DuckDBPyRelation) -> str:
     """Whole rows of a topic are printed with their offset, key and fields."""
     names = relation.columns
-    if not {"_partition", "_offset", "_timestamp", *_UNPRINTED[:4]} <= set(names) or len(set(names)) < len(names):
+    if not _has_whole_rows(relation) or len(set(names)) < len(names):
         return DuckDBPyRelation.__str__(relation)
     hidden = [name for name in names if name in ("_partition", "_timestamp", *_UNPRINTED)]
     shown = relation.project(", ".join(_quoted(name) for name in names if name not in hidden))

@@ -25,6 +25,7 @@ TEXT = pa.large_string()
 _PLAIN_BYTES = bytes(byte for byte in range(32, 256) if byte not in b'"\\')
 _DIGITS = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 _ISO_YEAR = r"^\d{4}-"
+_INFINITIES = pa.array([(1 << 63) - 1, 1 - (1 << 63)])
 _CHECK = msgspec.json.Decoder(msgspec.Raw).decode
 
 Pieces = list[str | pa.Array]
@@ -122,7 +123,7 @@ def _bare_texts(array: pa.Array) -> pa.Array | None:
     if types.is_timestamp(kind) or types.is_date(kind):
         is_zoned = types.is_timestamp(kind) and kind.tz is not None
         texts = (array.cast(pa.timestamp(kind.unit)) if is_zoned else array).cast(TEXT)
-        if pc.match_substring_regex(texts, _ISO_YEAR).false_count:
+        if pc.match_substring_regex(texts, _ISO_YEAR).false_count or _has_infinity(array):
             raise UnwritableError("a date is infinite, or outside the years 0 to 9999; cast the column to text")
         return _joined([pc.replace_substring(texts, " ", "T"), "Z" if is_zoned else ""], len(array))
     if types.is_time(kind):
@@ -132,6 +133,11 @@ def _bare_texts(array: pa.Array) -> pa.Array | None:
     if types.is_interval(kind):
         return _each(array, lambda one: f"P{one.months}M{one.days}DT{Decimal(one.nanoseconds).scaleb(-9):f}S")
     return _each(array, str) if isinstance(kind, pa.UuidType) else None
+
+
+def _has_infinity(times: pa.Array) -> bool:
+    """Look for DuckDB's infinities. As nanoseconds, they look like times in 1677 and 2262."""
+    return types.is_timestamp(times.type) and bool(pc.is_in(times.cast(pa.int64()), _INFINITIES).true_count)
 
 
 def _printed(array: pa.Array, problem: str) -> pa.Array:

@@ -136,6 +136,7 @@ def test_json_of_duckdb_stays_json_with_all_digits():
     [
         ("select {x: unnest([1, 2, 'nan'::double, 4])} s", "row 3, column s.x: JSON has no NaN"),
         ("select 'infinity'::date d", "row 1, column d: a date is infinite"),
+        *((f"select ['{sign}infinity'::timestamp_ns] t", "row 1, column t.*: a date is infinite") for sign in ("", "-")),
         ("select '[NaN]'::json j", "is not JSON"),
         ("select 1 a, 2 a", "two columns have the name a"),
         ("select 1 _value, 2 a", "_value is the whole value"),

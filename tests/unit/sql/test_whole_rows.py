@@ -4,7 +4,9 @@ import re
 
 import pytest
 
+from chronik._sql.errors import SqlWarning
 from chronik._sql.pitfalls import WHOLE_ROWS
+from chronik._sql.relation import as_result
 from tests.memory_source import MemorySource
 
 TEA = {"id": 1, "item": "tea", "tags": ["a"]}
@@ -96,3 +98,13 @@ def test_another_query_gets_none(shop, query):
 def test_the_remedy_of_the_warning_matches_equal_values(shop):
     remedy = re.search(r"\(select .*\)", WHOLE_ROWS)[0].replace("TOPIC", "sent")
     assert (len(shop.rows(f"select distinct * from {remedy}")), shop.warnings) == (2, [])
+
+
+@pytest.mark.parametrize("compare", [lambda one: one.distinct(), lambda one: one.except_(one), lambda one: one.intersect(one)])
+@pytest.mark.filterwarnings("error")
+def test_the_methods_of_a_result_warn_too(shop, compare):
+    engine = shop.engine()
+    compare(as_result(engine.connection, engine.sql("select id, _offset from sent"), (), ()))
+    with pytest.warns(SqlWarning, match="whole rows") as caught:
+        compare(as_result(engine.connection, engine.sql("from sent"), (), ()))
+    assert [one.filename for one in caught] == [__file__]
