@@ -27,8 +27,6 @@ PostgreSQL reports each change to the driver, since version 14. So the driver kn
 _WRITE_MARK = f"set_config('chronik.attempt', ?, true) || set_config('{FLAG}', 'on', true)"
 _MAKE_DURABLE = "case when current_setting('synchronous_commit') not in ('on', 'remote_apply') then set_config('synchronous_commit', 'on', true) end"
 """With a weaker setting, a crash or failover could undo the commit of a job that is finished."""
-_XID_OF_ROW = f"case when own.tableoid = '{HANDLED}'::regclass then own.xmin::text::bigint else txid_current() end"
-"""The number of the savepoint or transaction that has written the row. `xmin` has only its lower 32 bits, and a partitioned table returns none."""
 
 
 class Source(NamedTuple):
@@ -73,7 +71,7 @@ class Entry(NamedTuple):
         parameters: list[object] = [*self.key, self.sent_s, self.keep_s]
         if dialect is not SQLITE and self.mark:
             settings = f"coalesce({_MAKE_DURABLE}, '') || {_WRITE_MARK}"
-            statement += f", case when {settings} is not null then {_XID_OF_ROW} end"  # each further column costs the driver time
+            statement += f", case when {settings} is not null then txid_current() end"  # each further column costs the driver time
             parameters.append(self.mark)
         elif dialect is not SQLITE:
             statement += f", {_MAKE_DURABLE}"
@@ -103,8 +101,7 @@ def missing_among(dialect: Dialect, entries: Sequence[Entry]) -> tuple[str, Sequ
         return f"(select coalesce(group_concat(asked.key, ' '), '') from json_each(?) as asked where {is_missing})", parameters
     asked = "json_array_elements_text(?::text::json) with ordinality as asked (value, number)"
     indexes = f"(select coalesce(string_agg((number - 1)::text, ' '), '') from {asked} where {is_missing})"
-    xid = "txid_current() - ((txid_current() - value::bigint) & 4294967295)"  # with all 64 bits, and never in the future, which is an error
-    status = f"case when {xid} > 0 then txid_status({xid}) end"
+    status = "case when value::bigint <= txid_current() then txid_status(value::bigint) end"  # a number in the future is an error
     verdict = f"case {status} when 'committed' then null when 'aborted' then number - 1 else -number end"
     by_status = f"(select coalesce(string_agg(({verdict})::text, ' '), '') from {asked})"
     expression = f"case when current_setting('transaction_isolation') = 'read committed' then {indexes} else {by_status} end"

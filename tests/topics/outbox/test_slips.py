@@ -522,8 +522,9 @@ async def test_a_slip_above_read_committed_is_reported(kafka, shop, caplog, monk
             run(connection, f"{end} savepoint own" if end in ("rollback to", "release") else end)
             connection.commit()
 
-    lost = [f"{kind}/{end}" for kind in kinds for end in ("rollback", "rollback to")]
-    await handle(kafka, *lost, *(f"{kind}/{end}" for kind in kinds for end in ("commit", "release")))
+    await handle(kafka, *(f"{kind}/{end}" for end in ("rollback", "rollback to", "commit", "release") for kind in kinds))
+    seen_ends = ("rollback", "rollback to") if has_url else ("rollback",)
+    lost = [f"{kind}/{end}" for kind in kinds for end in seen_ends]
     assert missing(caplog.text) == sorted(lost) and not failures(caplog)
     assert ("stops with" in caplog.text) != has_url
 
@@ -580,15 +581,25 @@ async def test_a_repeated_transaction_that_another_delivery_has_overtaken_is_no_
     assert not missing(caplog.text) and not failures(caplog)
 
 
-async def test_the_table_may_be_partitioned(kafka, shop, caplog):
-    set_isolation(shop, "serializable")
-    shop.execute("alter table chronik_outbox_handled rename to part")
-    shop.execute("create table chronik_outbox_handled (like part including all) partition by list (topic)")
-    shop.execute("alter table chronik_outbox_handled attach partition part default")
+COLUMNS = "group_name, topic, id, sent, keep, seen, repeats"
+LAYOUTS = {
+    "partitioned": """alter table {table} rename to part; create table {table} (like part including all) partition by list (topic);
+        alter table {table} attach partition part default; grant all on {table} to {user}""",
+    "view": "alter table {table} rename to part; create view {table} as select * from part; grant all on {table} to {user}",
+    "columns": f"grant select ({COLUMNS}), insert ({COLUMNS}), update ({COLUMNS}) on {{table}} to {{user}}",
+}
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("level", ["read committed", "serializable"])
+async def test_the_table_may_be_partitioned_a_view_or_granted_by_column(kafka, shop, caplog, layout, level):
+    set_isolation(shop, level)
+    user = f"worker_{shop.url.rpartition('/')[2]}"
+    shop.execute(f"create user {user}; " + LAYOUTS[layout].format(table="chronik_outbox_handled", user=user))
 
     @handler(concurrency=1)
     def work(name, record):
-        with psycopg.connect(shop.url) as connection:
+        with psycopg.connect(shop.url, user=user) as connection:
             assert record.is_new(using=connection)
             if name == "slip":
                 connection.rollback()
