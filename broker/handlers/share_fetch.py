@@ -66,6 +66,8 @@ def handle(services: Services, request: Request, body: ShareFetchRequest, reply:
     counts_calls = body.counts_calls and session.prefetches and services.broker.shares.context.settings(group).stores_endings
     session.calls = CallRules(counts_calls, body.call_timeout_ms)
     share = ShareRequest(services, request, session)
+    if counts_calls:  # its locks can outlast its silence, but must not outlast its machine
+        request.connection.close_if_unreachable(share.lock_ms)
     fetch = _PendingFetch(share, body, reply)
     share.acknowledge(acknowledged, body.is_renew_ack, fetch.respond if epoch == CLOSE or body.max_records <= 0 else fetch.start)
     if epoch == CLOSE:

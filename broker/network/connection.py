@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol
 from broker.config import PLAIN_LISTENER, ListenerConfig
 from broker.io.container import this_container
 from broker.memory import MemoryAccount, MemoryBudget
-from broker.network import blocked_by
+from broker.network import blocked_by, keepalive
 from broker.network.deadlines import Deadlines, is_abandoned
 from broker.network.frame_reader import FrameReader
 from broker.network.leftover import LeftoverTransport, unread_bytes
@@ -108,6 +108,7 @@ class Connection(asyncio.BufferedProtocol):
         "_tls",
         "_transport",
         "_turn_scheduled",
+        "_unreachable_ms_max",
         "_used_until_ns",
         "_waiting",
         "administrative",
@@ -156,6 +157,7 @@ class Connection(asyncio.BufferedProtocol):
         self._reading = True
         self._closed = False
         self._deadlines = Deadlines()
+        self._unreachable_ms_max = 0
         self._reader = FrameReader(listener.budget, self._deadlines)
         self._out = Outbox(listener.stats)
         self.slots: deque[Request] = deque()
@@ -272,6 +274,17 @@ class Connection(asyncio.BufferedProtocol):
             self._out.flush(self._transport)
             if not self._out.backlog_bytes:  # otherwise after its last piece
                 self._transport.close()
+
+    def close_if_unreachable(self, after_ms: int) -> None:
+        """Let `sweep` close the connection when the client's machine has not answered for this time. Of several times, the longest holds."""
+        if not self._unreachable_ms_max and self._transport is not None:
+            keepalive.start_probes(self._transport)
+        self._unreachable_ms_max = max(self._unreachable_ms_max, after_ms)
+
+    def _is_unreachable(self) -> bool:
+        if not self._unreachable_ms_max or self._transport is None:
+            return False
+        return keepalive.unreachable_ms(self._transport) >= self._unreachable_ms_max
 
     def stop_reading(self) -> None:
         """Graceful stop: accept no further requests, respond to those in flight."""
@@ -645,6 +658,8 @@ class Connection(asyncio.BufferedProtocol):
         if deadlines.closing:
             if deadlines.closes_too_slowly() and self._transport is not None:
                 self._transport.abort()
+        elif self._is_unreachable():
+            self.abort(f"its machine has not answered for {self._unreachable_ms_max} ms")
         elif self.blocked & blocked_by.EXCLUSIVE and not self._reading and self.slots and is_abandoned(self.slots[-1], self._transport):
             self.close()  # a large request would go on for minutes
         elif deadlines.sends_too_slowly(now_ms, arrived if self._reading else 0, listener.limits):

@@ -64,6 +64,9 @@ class ClientConnection(Protocol):
     charge_time: Callable[[int], None] | None
     """Gets the nanoseconds that requests hold the event loop, if the client has a quota for them."""
 
+    def close_if_unreachable(self, after_ms: int) -> None:
+        """Close the connection when the client's machine has not answered for this time."""
+
     def mute(self, muted: bool) -> None:
         """Stop or resume handling further requests, because of a quota."""
 

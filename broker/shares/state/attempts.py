@@ -59,7 +59,10 @@ def new_lock(run: Run, until_ms: int, prefetches: bool, counts_calls: bool, now_
 
 
 def renewed(lock: Lock, begins: bool, now_ms: int, lock_ms: int, call_timeout_ms: int) -> Lock:
-    """Return the lock after a renewal. If its loss would cost an attempt, it outlasts the timeout: a call that holds the GIL cannot renew."""
+    """Return the lock after a renewal. If its loss would cost an attempt, it outlasts the timeout: a call that holds the GIL cannot renew.
+
+    Other locks do not, because a stopped process is just as silent, and its jobs must move on. A lost machine ends all locks with its connection.
+    """
     counts = lock.counts or begins
     from_ms = now_ms
     if counts and lock.counts_calls:

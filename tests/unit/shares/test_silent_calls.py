@@ -2,6 +2,7 @@
 
 import pytest
 
+from broker.network.connection import Connection
 from broker.shares.state.attempts import UNTIMED_MS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import NO_TIMEOUT, Ending, Verdict
@@ -102,3 +103,10 @@ def test_a_late_accept_counts_while_a_third_call_runs(order, is_postponed):
     assert first.say(0, Verdict.ACCEPT) == ErrorCode.INVALID_RECORD_STATE
     assert not second.say(0, Verdict.REJECT)
     assert totals(bench) == (1, 0)
+
+
+def test_the_connection_of_a_handler_ends_when_its_machine_is_lost_for_the_duration_of_a_lock(monkeypatch):
+    limits_ms = set()
+    monkeypatch.setattr(Connection, "close_if_unreachable", lambda _, after_ms: limits_ms.add(after_ms))
+    interrupted()
+    assert limits_ms == {LOCK_MS}
