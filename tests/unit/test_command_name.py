@@ -19,7 +19,8 @@ HISTORY = (*ROOT.glob("changelogs/*.md"), "docs/operations/upgrade-from-older.md
 OWN_PAGE = "docs/reference/older-programs.md"
 MAY_NAME_A_PROGRAM = (
     "docs/README.md",  # its contents have the title of that page
-    "docs/operations/containers.md",  # the image starts one
+    "docs/reference/containers.md",  # the image starts one
+    "docs/guides/audit-log.md",  # the client id of the command
     "ARCHITECTURE.md",  # it says which file has which program
     "benchmarks/README.md",  # comparisons start older releases
 )
