@@ -16,6 +16,7 @@ import msgspec
 
 from broker.partition.run_table import RunTable
 from broker.partition.runs import Run
+from broker.partition.share_failures import FailureChange, Failures
 from chronik._base.errors import DamageError
 from wal.api import SegmentSummary
 from wal.entry import Buffer
@@ -69,6 +70,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     totals: Totals | None = None
     pages: list[bytes] = []
     history: list[LetterEvent] = []
+    failures: FailureChange | None = None
 
 
 class ShareCommand(msgspec.Struct, frozen=True, array_like=True):
@@ -93,6 +95,8 @@ class Progress(msgspec.Struct):
     """These jobs are unfinished, with their attempts and due times. In a dead-letter index they are the open letters."""
     totals: Totals = msgspec.field(default_factory=Totals)
     history: list[LetterEvent] = []
+    failures: Failures = msgspec.field(default_factory=Failures)
+    """Counts by exception and task. They describe this log and its workers, so a packed or derived position has none."""
 
     @property
     def start_offset(self) -> int:
@@ -120,6 +124,7 @@ class _StoredGroup(msgspec.Struct, array_like=True):
     runs: dict[int, Run] | list[bytes]
     totals: Totals | None = None
     history: list[LetterEvent] = []
+    failures: FailureChange | None = None
 
 
 class _Stored(msgspec.Struct, array_like=True):
@@ -198,6 +203,8 @@ class ShareLog:
         progress.totals = change.totals or progress.totals
         if change.history:
             progress.history = (progress.history + change.history)[-HISTORY_MAX:]
+        if change.failures is not None:
+            progress.failures.apply(change.failures)
         for first in change.finished:
             progress.runs.discard(first)
         for run in change.runs:
@@ -207,12 +214,13 @@ class ShareLog:
         """Empty if no share group has ever used the partition."""
         if not self.number:
             return b""
-        groups = {
-            name: _StoredGroup(one.end_offset, one.runs.pack() if self.paged else {run.first: run for run in one.runs}, one.totals, one.history)
-            for name, one in self.groups.items()
-        }
+        groups = {name: self._stored_group(progress) for name, progress in self.groups.items()}
         state = self.number, self.whole_number, groups
         return msgspec.msgpack.encode((*state, self._written) if self.paged else state)
+
+    def _stored_group(self, progress: Progress) -> _StoredGroup:
+        runs = progress.runs.pack() if self.paged else {run.first: run for run in progress.runs}
+        return _StoredGroup(progress.end_offset, runs, progress.totals, progress.history, progress.failures.as_change())
 
     def restore(self, data: bytes) -> None:
         try:
@@ -223,7 +231,7 @@ class ShareLog:
         self.paged, self._written, self._rolled = stored.written is not None, stored.written or [], True
         for name, one in stored.groups.items():
             runs, pages = (list(one.runs.values()), []) if isinstance(one.runs, dict) else ([], one.runs)
-            self._change(name, Change(one.end_offset, runs, [], one.totals, pages, one.history))
+            self._change(name, Change(one.end_offset, runs, [], one.totals, pages, one.history, one.failures))
 
     def run_count(self) -> int:
         return sum(len(progress.runs) for progress in self.groups.values())

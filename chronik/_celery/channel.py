@@ -41,6 +41,8 @@ class Message(kombu.Message):  # type: ignore[misc]
     job: Job | None = None
     """Only a message of a shared queue has one."""
     on_failure: Callable[[str], None] | None = None
+    name_task: Callable[[str, bool], None] | None = None
+    """`ShareConsumer.name_task` for its job."""
     drop: Callable[[], None] | None = None
     """It keeps the task from beginning, unless that is too late. The channel calls it if the job is lost."""
 
@@ -312,6 +314,7 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._messages[job] = message
         message.job = job
         message.on_failure = partial(consumer.fail, job)
+        message.name_task = partial(consumer.name_task, job)
         if job.needs_begin:
             message.begin = lambda: consumer.begin(job)
         return message

@@ -18,6 +18,7 @@ from kombu.exceptions import ContentDisallowed, DecodeError
 from chronik._celery import log
 from chronik._celery.channel import Message
 from chronik._celery.reasons import failure_of
+from chronik._jobs.client.task_reasons import task_name
 
 RETRY_S = 5.0
 _HEADERS = ("task", "group", "group_index", "root_id", "parent_id", "ignore_result")
@@ -64,6 +65,8 @@ def reject_unknown(consumer: Any, body: Any, message: Message, missing: KeyError
     """Around Celery's `on_unknown_task`, which stores the failure without a look at errbacks, chain and chord."""
     error = NotRegistered(*missing.args)
     message.failure = failure_of(next(iter(missing.args), None), error)
+    if message.name_task is not None and missing.args:
+        message.name_task(task_name(missing.args[0]), True)
     type(consumer).on_unknown_task(consumer, body, message, missing)
     request = _request(message, with_body=True)
     if request.errbacks or request.chain or request.chord:

@@ -22,6 +22,7 @@ from chronik._celery import dead_tasks, log
 from chronik._celery.channel import Message
 from chronik._celery.reasons import failure_of
 from chronik._celery.starts import NOT_BEGUN, Start, new_marks_file
+from chronik._jobs.client.task_reasons import task_name
 
 _CELERY_REPORTS_REJECTS = celery.VERSION[:2] >= (5, 7)
 _on_announcement: ContextVar[Callable[[], None] | None] = ContextVar("on_announcement", default=None)
@@ -78,8 +79,10 @@ class _Watch:
         has_failed, info, _ = result
         if has_failed:
             self._note_info(info)
-            if self._is_failure(info):
-                self._report()
+        if has_failed and self._is_failure(info):
+            self._report()
+        elif not has_failed or not _has_raised(info, (Retry,)):
+            self._name_task(has_failed=False)
         return self.guarded(self._request.on_success, result, **options)
 
     def on_failure(self, info: Any, **options: Any) -> Any:
@@ -119,17 +122,19 @@ class _Watch:
         request.reject(requeue=True)
 
     def _is_failure(self, info: Any) -> bool:
-        """The type is asked, too, because Celery replaces an exception that it cannot pickle."""
-        error = _error_of(info)
         throws = self._request.task.throws or ()
         declared = (throws,) if isinstance(throws, type) else throws  # Celery also takes one class
-        expected = (Retry, Ignore, *declared)
-        is_expected_type = isinstance(info.type, type) and issubclass(info.type, expected)
-        return not is_expected_type and not isinstance(error, expected)
+        return not _has_raised(info, (Retry, Ignore, *declared))
 
     def _report(self) -> None:
         if not _is_cold_shutdown():
+            self._name_task(has_failed=True)
             self._request.message.fail()
+
+    def _name_task(self, has_failed: bool) -> None:
+        name_task = self._request.message.name_task
+        if name_task is not None:
+            name_task(task_name(self._request.type), has_failed)
 
     def _note_info(self, info: Any) -> None:
         error = _error_of(info)
@@ -141,6 +146,12 @@ class _Watch:
     def _note(self, error: BaseException, trace: str) -> None:
         if not _is_cold_shutdown():
             self._request.message.failure = failure_of(self._request.type, error, trace)
+
+
+def _has_raised(info: Any, kinds: tuple[type, ...]) -> bool:
+    """The type is asked, too, because Celery replaces an exception that it cannot pickle."""
+    has_such_type = isinstance(info.type, type) and issubclass(info.type, kinds)
+    return has_such_type or isinstance(_error_of(info), kinds)
 
 
 def _error_of(info: Any) -> Any:

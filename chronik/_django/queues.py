@@ -27,7 +27,7 @@ from chronik._formats.tasks import DjangoCall
 from chronik._jobs.client.tracebacks import users_traceback
 from chronik._topics.errors import Reject, Retry
 from chronik._topics.failures import unwrapped
-from chronik._topics.handlers import Function, declared
+from chronik._topics.handlers import Function, TaskRunner, declared
 from chronik._topics.record import Record
 from chronik._topics.worker import ROLLOUT_PAUSE_S, ROLLOUT_S
 
@@ -35,7 +35,7 @@ log = logging.getLogger("chronik")
 
 
 @dataclasses.dataclass(frozen=True)
-class Queue:
+class Queue(TaskRunner):
     """A queue of one backend is the function of a handler: calling it runs one task."""
 
     alias: str

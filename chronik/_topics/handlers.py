@@ -78,6 +78,10 @@ class Handler:
         return SystemRandom().uniform(shortest_s, longest_s)
 
 
+class TaskRunner:
+    """Base class of a handler's function that runs tasks of many kinds. Its records name their task in the header `task`."""
+
+
 declared: list[Handler] = []
 
 

@@ -20,9 +20,11 @@ from math import inf
 from typing import Any, Protocol, TypeVar
 
 from chronik._clock import monotonic, wall_time
+from chronik._formats.tasks import TASK_HEADER
 from chronik._jobs.client.attempts import attempts_mark
 from chronik._jobs.client.labels import member_name, reason_of
 from chronik._jobs.client.provisioning import Provisioner, ensure_topic
+from chronik._jobs.client.task_reasons import task_name
 from chronik._jobs.dead_letters import is_for_another_group
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
@@ -35,7 +37,7 @@ from chronik._topics.calling import BUSY, PULSE, Caller
 from chronik._topics.calls import TIMED_OUT_STATES, Call, CallEvent, Calls
 from chronik._topics.errors import InvalidValueError, Reject, Retry, TopicError, explained
 from chronik._topics.failures import Decision, Outcome, decide, own_sentry_scope, place_of, report
-from chronik._topics.handlers import Handler
+from chronik._topics.handlers import Handler, TaskRunner
 from chronik._topics.hooks import Hook, call_hooks
 from chronik._topics.light_tasks import LightTask
 from chronik._topics.limits import LimitsWatch
@@ -77,6 +79,12 @@ async def on_own_thread(function: Callable[[], Result]) -> Result:
         thread.shutdown(wait=False)
 
 
+def _name_task(consumer: ShareConsumer, job: Job, has_failed: bool) -> None:
+    name = dict(job.record.headers).get(TASK_HEADER)
+    if name:
+        consumer.name_task(job, task_name(name.decode(errors="replace")), has_failed)
+
+
 def _is_free_delivery(job: Job) -> bool:
     """A job that was postponed while it repeated its last attempt is beyond its limit, too, although it has not failed."""
     has_not_failed = job.ending in (Ending.POSTPONED, Ending.INTERRUPTED)
@@ -115,6 +123,7 @@ class Worker:
 
     def __init__(self, handler: Handler, hooks: Sequence[Hook] = call_hooks, plan: GroupPlan | None = None) -> None:
         self.handler = handler
+        self._runs_tasks = isinstance(handler.function, TaskRunner)
         self.plan = plan or handler.group
         """It sets its group up with this."""
         attempts = handler.group.attempts if self.repeats_failed_jobs else None
@@ -465,6 +474,8 @@ class Worker:
         call.began_s = monotonic()
         with tracing.processing(handler.topic, handler.group.name, job.source.number, job.record):
             await self._caller.call(call, value, record)
+        if self._runs_tasks:
+            _name_task(consumer, job, has_failed=False)
         self.accept(consumer, job)
 
     def accept(self, consumer: ShareConsumer, job: Job) -> None:
@@ -518,6 +529,8 @@ class Worker:
         except BaseException:  # the application's logging may fail, too
             self.settle(consumer, call.job, Decision(Outcome.FAILED, error, self.handler.wait_s(call.job.delivery), reason_of(error)))
             raise
+        if self._runs_tasks and decision.outcome != Outcome.POSTPONED:
+            _name_task(consumer, call.job, has_failed=True)
         self.settle(consumer, call.job, decision)
 
     def _give_back(self, consumer: ShareConsumer, call: Call) -> None:

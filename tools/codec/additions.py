@@ -158,7 +158,8 @@ def _notes(request: StructSchema, response: StructSchema) -> Roots:
     note = _own(_field("reason", "string")), _own(_field("delay_ms", "int64", default=-1), 1), _own(_field("is_postponed", "bool"), 2)
     is_late = _own(_field("is_late", "bool"), 3)
     leader_epoch = _own(_field("leader_epoch", "int32", default=-1), 4)
-    return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note, is_late, leader_epoch), response
+    task = _own(_field("task", "string"), 5)
+    return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note, is_late, leader_epoch, task), response
 
 
 def _share_fetch(request: StructSchema, response: StructSchema) -> Roots:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from broker.metadata.levels import RELEASE_0_3, RELEASE_0_7, is_finalized
+from broker.metadata.levels import RELEASE_0_3, RELEASE_0_7, RELEASE_0_8, is_finalized
 from broker.partition.api import CommandResult
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress, ShareCommand
@@ -124,9 +124,9 @@ class PartitionQueues:
     def next_command(self, number: int, whole: bool) -> ShareCommand:
         groups = list(self.queues) if whole else [group for group in self._changed if group in self.queues]
         paged = self._paged()
-        command = ShareCommand(
-            number, whole, list(self._deleted), {group: self.queues[group].ledger.take_change(whole, paged) for group in groups}, paged
-        )
+        stores_failure_counts = is_finalized(self.context.image(), RELEASE_0_8)
+        changes = {group: self.queues[group].ledger.take_change(whole, paged, stores_failure_counts) for group in groups}
+        command = ShareCommand(number, whole, list(self._deleted), changes, paged)
         self._changed, self._deleted = {}, {}
         return command
 

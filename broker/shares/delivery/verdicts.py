@@ -73,12 +73,24 @@ def acknowledge(queue: Queue, member: str, acknowledgements: Sequence[Acknowledg
         return
     _keep_reasons(queue, verdicts)
     for one in verdicts:
+        if one.task:
+            _follow_task(queue, one)
         if one.is_late:
             queue.ledger.failures.note_late(one.first)
     for one in of_finished:
         if queue.ledger.failures.note_late(one.first):
             _fail_finished(queue, one, settings.keeps_failed)
     queue.publish(done)
+
+
+def _follow_task(queue: Queue, verdict: Acknowledgement) -> None:
+    failures = queue.ledger.failures
+    wall_ms = queue.context.wall_time_ms()
+    if verdict.reason and not verdict.verdict.keeps_lock:
+        is_final = verdict.verdict != Verdict.RELEASE
+        failures.extend_streak(verdict.task, verdict.reason, verdict.stop - verdict.first, is_final, wall_ms)
+    elif verdict.verdict == Verdict.ACCEPT:
+        failures.note_success(verdict.task, wall_ms)
 
 
 def _fail_finished(queue: Queue, report: Acknowledgement, keeps_failed: bool) -> None:

@@ -37,6 +37,8 @@ class Acknowledgement(NamedTuple):
     """The member has accepted this job when it began, and now reports its failure."""
     leader_epoch: int = NO_LEADER_EPOCH
     """The records that the member has were written in this epoch, or earlier."""
+    task: str = ""
+    """Name of the task that has run: with a `reason` it has failed, and otherwise succeeded. A member names only some of the successes."""
 
     @property
     def is_failure(self) -> bool:
@@ -55,6 +57,7 @@ class Batch(Protocol):
     is_postponed: bool
     is_late: bool
     leader_epoch: int
+    task: str
 
 
 def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Acknowledgement]:
@@ -76,6 +79,8 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
             verdict = _VERDICTS[kind]
-            found.append(Acknowledgement(first, stop, verdict, batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late, batch.leader_epoch))
+            found.append(
+                Acknowledgement(first, stop, verdict, batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late, batch.leader_epoch, batch.task)
+            )
             first = stop
     return found

@@ -48,7 +48,7 @@ class Ledger:
         """The ledger has admitted all records below this offset. Those of them that are in no run are finished."""
         self.totals = copy(stored.totals)
         self.history = LetterHistory(stored.history)
-        self.failures = FailureTally()
+        self.failures = FailureTally(stored.failures)
         self.waiting = stored.runs.copy()
         """These runs are delayed, parked or dying. It is not `JobState.WAITING`: ready runs are in `runs`."""
         self.runs: dict[int, Run] = {}
@@ -103,16 +103,17 @@ class Ledger:
         self._store(run.part(offset, run.stop))
         return True
 
-    def take_change(self, whole: bool, paged: bool) -> Change:
+    def take_change(self, whole: bool, paged: bool, stores_failure_counts: bool = True) -> Change:
         """Return the changes since the last call for a command, or the `whole` state."""
         changed, self._changed, totals = self._changed, {}, copy(self.totals)
         history = self.history.take(whole)
+        failures = self.failures.take_change(whole, stores_failure_counts)
         if whole and paged:
-            return Change(self.end_offset, list(self.runs.values()), [], totals, self.waiting.pack(), history)
+            return Change(self.end_offset, list(self.runs.values()), [], totals, self.waiting.pack(), history, failures)
         if whole:
-            return Change(self.end_offset, [*self.waiting, *self.runs.values()], [], totals, [], history)
+            return Change(self.end_offset, [*self.waiting, *self.runs.values()], [], totals, [], history, failures)
         finished = [first for first, run in changed.items() if not run]
-        return Change(self.end_offset, [run for run in changed.values() if run], finished, totals, [], history)
+        return Change(self.end_offset, [run for run in changed.values() if run], finished, totals, [], history, failures)
 
     def progress(self) -> Progress:
         """Return a copy of the queue's position, with the changes that are not committed yet."""

@@ -21,13 +21,13 @@ def task_reason(task: object, error: BaseException, trace: str = "", message: st
     summary = reason_of(error)
     kind = summary.partition("\n")[0].partition(":")[0]
     rest = summary.removeprefix(kind) if message is None else f": {message}".rstrip(": ")
-    place = f" in {_shown(task)}" if task else ""
+    place = f" in {task_name(task)}" if task else ""
     return f"{kind}{place}{rest}\n\n{trace}".rstrip()
 
 
-def _shown(task: object) -> str:
-    """A colon would end the name by which failures are grouped."""
-    name = " ".join(str(task).replace(":", ".").split())
+def task_name(task: object) -> str:
+    """Return the name as leaders know it. A colon would end the name by which failures are grouped."""
+    name = " ".join(str(task).encode(errors="backslashreplace").decode().replace(":", ".").split())
     return name if len(name) <= NAME_CHARACTERS_MAX else "..." + name[3 - NAME_CHARACTERS_MAX :]
 
 

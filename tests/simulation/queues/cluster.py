@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest
 from chronik._kafka.records.reader import read_batches
 from tests.simulation.invariants import Broken
-from tests.simulation.queues.members import LOCK_MS, Deliveries, Member
+from tests.simulation.queues.members import FAILURE, LOCK_MS, Deliveries, Member, fails
 from tests.simulation.queues.wire import Wire, group_settings
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import HEAL_US, STEP_US, WholeCluster
@@ -96,6 +96,21 @@ class QueueCluster(WholeCluster):
             lost = [offset for offset, value in self.jobs_among(self._read(one.producer)) if offset not in one.accepted and value not in letters]
             if lost:
                 raise Broken(f"LostFromQueue: {one.producer.history.name} offsets {lost[:10]} were neither accepted nor dead letters")
+            self.check_failures(one)
+
+    def check_failures(self, deliveries):
+        """Every replica that has applied the last command has counted each confirmed failure, and none twice."""
+        sent = sum(map(fails, deliveries.accepted))
+        group = deliveries.producer.group
+        replicas = {process: process.partitions[group] for process in self.nodes.values() if group in process.partitions}
+        last_number = max(partition.shares.number for partition in replicas.values())
+        for process, partition in replicas.items():
+            if partition.shares.number == last_number:
+                failures = partition.shares.groups["g"].failures
+                counted = failures.counts[FAILURE].ended_jobs if FAILURE in failures.counts else 0
+                in_streak = failures.streaks["pay"].jobs if failures.streaks else 0
+                if not len(deliveries.failed) <= counted == in_streak <= sent:
+                    raise Broken(f"FailuresMiscounted: node {process.id} has {failures}; {len(deliveries.failed)} of {sent} were confirmed")
 
     def jobs_among(self, values):
         """Offset and value of those that must be accepted, or become dead letters."""

@@ -15,6 +15,11 @@ from tests.simulation.workload import decode_values
 LOCK_MS = 1_000
 POSTPONED_MS = 1_500
 FAULTY = (Verdict.ACCEPT,) * 6 + (Verdict.RELEASE,) * 4 + (Verdict.REJECT, None)
+FAILURE = "KeyError in pay"
+
+
+def fails(offset):
+    return offset % 5 == 0
 
 
 class Deliveries:
@@ -23,6 +28,7 @@ class Deliveries:
     def __init__(self, producer):
         self.producer = producer
         self.accepted, self.finished, self.locks = set(), set(), {}
+        self.failed = set()
 
     def delivered(self, offset, value, member, term, now_us):
         name = f"{self.producer.history.name} offset {offset}"
@@ -106,7 +112,7 @@ class Member:
         self.deliveries.accepted.update(offset for offset, verdict in verdicts.items() if verdict == Verdict.ACCEPT)
         postpones = self.counts_calls and self.random.random() < 0.5
         note = {"is_postponed": True, "delay_ms": POSTPONED_MS} if postpones else {}
-        acks = [(offset, offset, verdict, note) for offset, verdict in verdicts.items()]
+        acks = [(offset, offset, verdict, note | self.report(offset, verdict)) for offset, verdict in verdicts.items()]
         if acks and self.random.random() < 0.5:
             request = acknowledge_request(self.name, self.epoch, producer.topic_id, producer.partition, acks)
         else:
@@ -117,12 +123,19 @@ class Member:
         self.epoch += 1
         self.send(request, partial(self.answered, verdicts))
 
+    def report(self, offset, verdict):
+        """One task fails whenever it is accepted, as in Celery."""
+        if verdict != Verdict.ACCEPT or not fails(offset):
+            return {}
+        return {"task": "pay", "reason": f"{FAILURE}: {offset}"}
+
     def answered(self, verdicts, response):
         failed, offsets = response.error_code, []
         for part in (part for topic in response.responses for part in topic.partitions):
             failed = part.error_code not in (ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE)
             if not getattr(part, "acknowledge_error_code", part.error_code):
                 self.deliveries.finished.update(offset for offset, verdict in verdicts.items() if verdict != Verdict.RELEASE)
+                self.deliveries.failed.update(offset for offset, verdict in verdicts.items() if self.report(offset, verdict))
                 self.cluster.counts["confirmed"] += len(verdicts)
             if getattr(part, "acquired_records", ()):
                 offsets = self.received(part)

@@ -10,6 +10,7 @@ from broker.shares.base.settings import ShareSettings
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.keys.key_queues import KeyQueues
 from broker.shares.keys.key_scheduler import KeyScheduler
+from broker.shares.state.failure_tally import FailureTally
 from broker.shares.state.ledger import Ledger
 from broker.shares.state.letter_history import LetterHistory
 from chronik._kafka.errors import ErrorCode
@@ -26,7 +27,7 @@ def _confirmed_without_a_write():
 
 
 def _holes_count_as_finished():
-    return [(Ledger, "take_change", lambda ledger, whole, paged: Change(ledger.end_offset, []))]
+    return [(Ledger, "take_change", lambda ledger, *_: Change(ledger.end_offset, []))]
 
 
 def _locks_end_early():
@@ -38,6 +39,7 @@ QUEUE_MUTANTS = {
     "queues: an acknowledgement is confirmed before it is written": Mutant(_confirmed_without_a_write, "DeliveredAfterAcknowledgement"),
     "queues: unfinished records are not stored": Mutant(_holes_count_as_finished),
     "queues: locks end early": Mutant(_locks_end_early, "LockedTwice"),
+    "queues: counts of failures are not stored": Mutant(lambda: [(FailureTally, "take_change", lambda *_: None)], "FailuresMiscounted"),
 }
 
 

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from broker.partition.share_failures import Failures
 from broker.settings.share_groups import TAKES_LETTERS
 from broker.shares.state.failure_tally import KEPT_MS, KINDS_MAX, OTHERS, FailureTally
 from chronik._jobs.client.task_reasons import task_reason
@@ -72,6 +73,7 @@ def test_each_failure_is_counted_or_kept_once(seed):
     bench.wait(3000)
     assert sorted((origin_of(letter).offset, reason_of(letter)) for letter in bench.records("dlq.g")) == sorted(kept.items())
     bench.restart()
+    assert {kind: one.jobs for kind, one in failed(bench).items()} == counted
     jobs = bench.jobs()
     assert (jobs.done, jobs.failed, jobs.dead, jobs.unfinished) == (len(accepted), counted.total() + len(kept), len(kept), len(held))
 
@@ -87,7 +89,7 @@ def test_a_late_failure_leaves_a_job_alone_that_another_member_has():
 
 
 def test_the_kinds_of_failures_are_limited_and_forgotten_after_a_day():
-    tally = FailureTally()
+    tally = FailureTally(Failures())
     for number in range(KINDS_MAX + 5):
         tally.add_ended(f"Error{number}: no", range(number, number + 1), 1000)
     tally.add_ended("Error0: no", range(500, 502), KEPT_MS)

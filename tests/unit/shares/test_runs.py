@@ -59,7 +59,7 @@ def test_the_old_formats_are_read_and_kept_until_a_command_allows_pages():
     log, encode = ShareLog(), msgspec.msgpack.encode
     log.restore(encode([1, 1, {"g": [9, {5: [5, 7, 1, 99, 0], 2: [2, 3, 0, 0, 0]}]}]))
     log.apply(decode_share_command(PREFIX + encode([2, False, [], {"g": [10, [[9, 10, 1, 0, 1]], [2]]}])))
-    assert msgspec.msgpack.decode(log.capture()) == [2, 1, {"g": [10, {5: [5, 7, 1, 99, 0, 0, ""], 9: [9, 10, 1, 0, 1, 0, ""]}, [0] * 7, []]}]
+    assert msgspec.msgpack.decode(log.capture()) == [2, 1, {"g": [10, {5: [5, 7, 1, 99, 0, 0, ""], 9: [9, 10, 1, 0, 1, 0, ""]}, [0] * 7, [], None]}]
     log.apply(decode_share_command(PREFIX + encode([3, False, [], {}, True])))
     log.restore(log.capture())
     assert log.paged and list(log.groups["g"].runs) == [Run(5, 7, 1, 99), Run(9, 10, 1, 0, 1)]

@@ -20,6 +20,7 @@ from chronik._kafka.client.sharing.holdings import Holdings, Job
 from chronik._kafka.client.sharing.loop import Registration, Shared, native
 from chronik._kafka.client.sharing.membership import Prepare
 from chronik._kafka.client.sharing.pump import SharePump
+from chronik._kafka.client.sharing.task_names import TaskNames
 from chronik._kafka.sharing import DELAY_MS_MAX, CallRules, Verdict, shortened
 
 ERROR_GAP_S = 6.0
@@ -46,6 +47,7 @@ class ShareConsumer:
         self.member = member or str(uuid4())
         self._on_jobs = on_jobs
         self._holdings = Holdings()
+        self._task_names = TaskNames()
         self._lock = native("RLock")()
         self.failure: ConnectionError | None = None
         """Its pump has crashed with it."""
@@ -168,6 +170,11 @@ class ShareConsumer:
         with self._lock:
             self._holdings.fail(job, shortened(reason), monotonic())
         self._registration.set()
+
+    def name_task(self, job: Job, task: str, has_failed: bool) -> None:
+        """Before the final verdict: say which task has succeeded or failed. A caller that names failures must name successes, too."""
+        with self._lock:
+            self._task_names.note(job, task, has_failed, monotonic())
 
     def close(self) -> None:
         """Deliver the verdicts, give back all other jobs, and leave the group."""

@@ -55,6 +55,8 @@ class Job:
     reason: str = ""
     delay_ms: int = NO_DELAY
     is_postponed: bool = False
+    task: str = ""
+    """Name of the task, if the verdict is to report its success or failure."""
     ending: int = Ending.UNKNOWN
     """Its last delivery has had this `Ending`."""
     leader_epoch: int = NO_LEADER_EPOCH

@@ -233,7 +233,7 @@ def _batches(kind: type[Any], acks: Collection[Acknowledgement], opened_s: float
     batches: list[Any] = []
     previous = None
     notes = (
-        (job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed, _epoch_to_check(job, opened_s)), job.is_late)
+        (job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed, _epoch_to_check(job, opened_s), job.task), job.is_late)
         for job, verdict in acks
     )
     for offset, content, is_late in sorted(notes):
@@ -241,7 +241,7 @@ def _batches(kind: type[Any], acks: Collection[Acknowledgement], opened_s: float
         if continues:
             batches[-1].last_offset = offset
         else:
-            verdict, reason, delay_ms, is_postponed, leader_epoch = previous = content
+            verdict, reason, delay_ms, is_postponed, leader_epoch, task = previous = content
             note = {"reason": reason, "delay_ms": delay_ms, "is_postponed": is_postponed, "is_late": is_late, "leader_epoch": leader_epoch}
-            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict.value], **note))
+            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict.value], task=task, **note))
     return batches

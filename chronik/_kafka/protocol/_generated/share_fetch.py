@@ -34,7 +34,7 @@ _S_qqhB = Struct(">qqhB")
 
 
 class AcknowledgementBatch(Structure):
-    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late", "leader_epoch")
+    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late", "leader_epoch", "task")
 
     first_offset: int
     last_offset: int
@@ -44,6 +44,7 @@ class AcknowledgementBatch(Structure):
     is_postponed: bool
     is_late: bool
     leader_epoch: int
+    task: str
 
     def __init__(
         self,
@@ -56,6 +57,7 @@ class AcknowledgementBatch(Structure):
         is_postponed: bool = False,
         is_late: bool = False,
         leader_epoch: int = -1,
+        task: str = '',
     ) -> None:
         self.first_offset = first_offset
         self.last_offset = last_offset
@@ -65,6 +67,7 @@ class AcknowledgementBatch(Structure):
         self.is_postponed = is_postponed
         self.is_late = is_late
         self.leader_epoch = leader_epoch
+        self.task = task
 
 
 class FetchPartition(Structure):
@@ -348,6 +351,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         is_postponed = False
         is_late = False
         leader_epoch = -1
+        task = ''
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -394,6 +398,21 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
                     position += 4
                     if position != _tag_end:
                         raise bad_tag("AcknowledgementBatch.leader_epoch", position, _tag_end)
+                elif _tag == 10005:
+                    _n = buffer[position]
+                    position += 1
+                    if _n > 127:
+                        _n, position = read_string_length(buffer, position - 1)
+                    if _n:
+                        _end = position + _n - 1
+                        if _end > size:
+                            raise truncated("AcknowledgementBatch.task", position, _n - 1, size - position)
+                        task = buffer[position:_end].decode()
+                        position = _end
+                    else:
+                        raise bad_length("AcknowledgementBatch.task", position, -1)
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.task", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(AcknowledgementBatch)
@@ -405,6 +424,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         item.is_postponed = is_postponed
         item.is_late = is_late
         item.leader_epoch = leader_epoch
+        item.task = task
         append(item)
     return items, position
 
@@ -598,7 +618,7 @@ def _encode_acknowledgement_batch_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             out += pack_numbers(_items, "b")
-        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late or item.leader_epoch != -1:
+        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late or item.leader_epoch != -1 or item.task != '':
             _count = 0
             _section = bytearray()
             if item.reason != '':
@@ -632,6 +652,17 @@ def _encode_acknowledgement_batch_list_v1(out, items):
                 _body = bytearray()
                 _body += _S_i.pack(item.leader_epoch)
                 write_tag(_section, 10004, _body)
+            if item.task != '':
+                _count += 1
+                _body = bytearray()
+                _raw = item.task.encode()
+                _n = len(_raw) + 1
+                if _n < 128:
+                    _body.append(_n)
+                else:
+                    write_uvarint(_body, _n)
+                _body += _raw
+                write_tag(_section, 10005, _body)
             write_uvarint(out, _count)
             out += _section
         else:
