@@ -19,6 +19,7 @@ HISTORY = (*ROOT.glob("changelogs/*.md"), "docs/operations/upgrade-from-older.md
 OWN_PAGE = "docs/reference/older-programs.md"
 MAY_NAME_A_PROGRAM = (
     "docs/README.md",  # its contents have the title of that page
+    "docs/reference/kraft-ctl.md",  # messages of releases link to it
     "docs/reference/containers.md",  # the image starts one
     "docs/guides/audit-log.md",  # the client id of the command
     "ARCHITECTURE.md",  # it says which file has which program
