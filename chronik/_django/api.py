@@ -1,4 +1,4 @@
-"""Chooses between `django.tasks` and its backport `django_tasks`, and makes the objects of the one that is chosen.
+"""Chooses between `django.tasks` and its backport `django_tasks`.
 
 A library can install the backport beside Django 6. So the project's settings decide, and not which import works.
 Either's decorator takes the class of its tasks from the backend, so the tasks of both run.
@@ -6,9 +6,6 @@ Either's decorator takes the class of its tasks from the backend, so the tasks o
 
 from __future__ import annotations
 
-import dataclasses
-import traceback
-from datetime import datetime
 from importlib import import_module
 from importlib.util import find_spec
 from types import ModuleType
@@ -17,7 +14,6 @@ from typing import Any
 import django
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.utils import timezone
 
 from chronik._base.place import advice_for
 
@@ -41,32 +37,5 @@ signals = import_module(f"{tasks.__name__}.signals")
 _exceptions = import_module(f"{tasks.__name__}.exceptions")
 
 BaseTaskBackend: Any = import_module(f"{tasks.__name__}.backends.base").BaseTaskBackend
-InvalidTask: type[Exception] = _exceptions.InvalidTaskError if tasks.__name__ == _BACKPORT else _exceptions.InvalidTask
+InvalidTask: type[Exception] = getattr(_exceptions, "InvalidTask", None) or _exceptions.InvalidTaskError  # the name in django-tasks 0.12
 Status = base.TaskResultStatus
-
-
-def new_result(task: Any, id: str, enqueued_at: datetime, args: object, kwargs: object) -> Any:
-    """Return the TaskResult of a task that has not begun. Raises TypeError or ValueError for arguments that Django does not allow."""
-    return base.TaskResult(
-        task=task,
-        id=id,
-        status=Status.READY,
-        enqueued_at=enqueued_at,
-        started_at=None,
-        finished_at=None,
-        last_attempted_at=None,
-        args=args,
-        kwargs=kwargs,
-        backend=task.backend,
-        errors=[],
-        worker_ids=[],
-    )
-
-
-def after_error(result: Any, error: BaseException, is_final: bool) -> Any:
-    """Return the result with this error. A task that will run again is ready, and has not finished."""
-    kind = type(error)
-    entry = base.TaskError(exception_class_path=f"{kind.__module__}.{kind.__qualname__}", traceback="".join(traceback.format_exception(error)))
-    if is_final:
-        return dataclasses.replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=[entry])
-    return dataclasses.replace(result, status=Status.READY, errors=[entry])

@@ -16,7 +16,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
 from chronik._clock import monotonic, wall_time
-from chronik._django import api
+from chronik._django import api, results
 from chronik._django.finding import UnknownTaskError, find_task
 from chronik._django.options import Options
 from chronik._formats.tasks import TASK_HEADER, DjangoCall
@@ -56,7 +56,7 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
     def enqueue(self, task: Any, args: object, kwargs: object) -> Any:
         """Whatever is wrong with the task or its arguments is raised here, while the caller can still roll back."""
         self.validate_task(task)
-        result = api.new_result(task, new_id(int(1000 * wall_time())).decode(), timezone.now(), args, kwargs)
+        result = results.enqueued(task, new_id(int(1000 * wall_time())).decode(), timezone.now(), args, kwargs)
         send = self._sender(result)
         if self.checked.outbox is not None:
             self._insert(send, result, connections[self.checked.outbox])
@@ -78,7 +78,8 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
         due = task.run_after
         if due is not None and timezone.is_naive(due):
             due = timezone.make_aware(due)
-        return partial(self.checked.topic(task.queue_name).send, call, key=result.id, id=result.id, headers={TASK_HEADER: call.task}, at=due)
+        headers = {TASK_HEADER: call.task, results.ENQUEUED_AT: result.enqueued_at.isoformat()}
+        return partial(self.checked.topic(task.queue_name).send, call, key=result.id, id=result.id, headers=headers, at=due)
 
     def _insert(self, send: Callable[..., None], result: Any, connection: Any) -> None:
         send(using=connection)
@@ -95,7 +96,7 @@ class Backend(api.BaseTaskBackend):  # type: ignore[misc]
             fate = "may be lost" if isinstance(error, SendError) and error.may_be_stored else "is lost"
             text = "The task %s with the id %s %s, although its transaction has committed: %s. The option outbox prevents that"
             log.error(text, result.task.module_path, result.id, fate, error)
-            api.signals.task_finished.send_robust(type(self), task_result=api.after_error(result, error, is_final=True))
+            api.signals.task_finished.send_robust(type(self), task_result=results.after_error(result, error, is_final=True))
         else:
             self._announce(result)
 

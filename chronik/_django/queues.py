@@ -9,18 +9,14 @@ import asyncio
 import dataclasses
 import inspect
 import logging
-import os
-import socket
 from collections.abc import Collection
 from typing import Any
 
 from asgiref.sync import async_to_sync
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.utils import timezone
 
 from chronik._clock import wall_time
-from chronik._django import api
+from chronik._django import api, results
 from chronik._django.backend import Backend
 from chronik._django.finding import UnknownTaskError, find_task
 from chronik._formats.tasks import DjangoCall
@@ -47,33 +43,31 @@ class Queue(TaskRunner):
 
     def __call__(self, call: DjangoCall, record: Record[DjangoCall]) -> None:
         task = _find_or_postpone(call, record)
-        task = task.using(backend=self.alias, queue_name=self.name, priority=0, run_after=record.due_at)
-        result = _started(task, call, record)
+        task = task.using(backend=self.alias, queue_name=self.name, priority=0, run_after=results.run_after(record))
+        result = results.started(task, record)
         sender = type(self.backend)
         api.signals.task_started.send_robust(sender, task_result=result)
         try:
-            self._run(task, result)
+            returned = self._run(task, result)
         except BaseException as error:
             error.__traceback__ = users_traceback(error) or error.__traceback__  # Django logs it, too
             cause = unwrapped(error)
             is_final = isinstance(cause, Reject) or (record.is_last_attempt and not isinstance(cause, Retry))
-            api.signals.task_finished.send_robust(sender, task_result=api.after_error(result, error, is_final))
+            api.signals.task_finished.send_robust(sender, task_result=results.after_error(result, error, is_final))
             raise
-        succeeded = dataclasses.replace(result, status=api.Status.SUCCESSFUL, finished_at=timezone.now())
-        api.signals.task_finished.send_robust(sender, task_result=succeeded)
+        api.signals.task_finished.send_robust(sender, task_result=results.succeeded(result, returned))
 
-    def _run(self, task: Any, result: Any) -> None:
+    def _run(self, task: Any, result: Any) -> object:
         """A coroutine gets a loop of its own, as an async view does under WSGI. So its queries run on this thread, beside those of other tasks."""
         context = [api.base.TaskContext(task_result=result)] if task.takes_context else []
         args = [*context, *result.args]
         if inspect.iscoroutinefunction(task.func):
-            async_to_sync(self._await)(task, args, result.kwargs)
-        else:
-            task.call(*args, **result.kwargs)
+            return async_to_sync(self._await)(task, args, result.kwargs)
+        return task.call(*args, **result.kwargs)
 
-    async def _await(self, task: Any, args: list[object], kwargs: dict[str, object]) -> None:
+    async def _await(self, task: Any, args: list[object], kwargs: dict[str, object]) -> object:
         async with asyncio.timeout(self.backend.checked.timeout_s(self.name)):
-            await task.acall(*args, **kwargs)
+            return await task.acall(*args, **kwargs)
 
 
 def _find_or_postpone(call: DjangoCall, record: Record[DjangoCall]) -> Any:
@@ -87,15 +81,6 @@ def _find_or_postpone(call: DjangoCall, record: Record[DjangoCall]) -> Any:
             raise
         log.warning("The task with the id %s is left to a newer version: %s", record.id, error)
         raise Retry(after=max(ROLLOUT_PAUSE_S, age_s / 10)) from None
-
-
-def _started(task: Any, call: DjangoCall, record: Record[DjangoCall]) -> Any:
-    """Django counts the attempts by the ids of their workers. Only the present one is known."""
-    enqueued_at = record.timestamp if settings.USE_TZ else timezone.make_naive(record.timestamp)
-    result = api.new_result(task, record.id, enqueued_at, call.args, call.kwargs)
-    worker_ids = ["unknown"] * (record.attempt - 1) + [f"{socket.gethostname()}:{os.getpid()}"]
-    now = timezone.now()
-    return dataclasses.replace(result, status=api.Status.RUNNING, started_at=now, last_attempted_at=now, worker_ids=worker_ids)
 
 
 def configured_queues() -> list[Queue]:

@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import django
@@ -36,6 +37,16 @@ def run(project, url, *command, status=0):
 
 def test_the_tasks_of_committed_transactions_run(project):
     assert "skipped" not in run(project, NO_CLUSTER, *PYTEST, "cases.py")
+
+
+def test_the_backport_may_name_its_exceptions_as_django_does(project):
+    """Its sources have done so since the release 0.12.0. The test makes that change in a copy."""
+    backport = shutil.copytree(Path(find_spec("django_tasks").origin).parent, project / "django_tasks")
+    for path in backport.rglob("*.py"):
+        path.write_text(re.sub(r"(InvalidTask(Backend)?)Error", r"\1", path.read_text()))
+    with open(project / "settings.py", "a") as settings:
+        settings.write("INSTALLED_APPS.append('django_tasks')\n")
+    run(project, NO_CLUSTER, *PYTEST, "cases.py", "-k", "mistake or at_enqueue")
 
 
 def test_a_worker_runs_the_chosen_queues_and_the_jobs_show_their_tasks(kafka, project):

@@ -1,8 +1,9 @@
 """Tests that need Django's settings. `test_django_tasks.py` runs them."""
 
+import dataclasses
 import random
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -153,6 +154,97 @@ def test_only_a_task_that_is_given_up_has_failed(kafka, events, queue, how, ends
     assert [one.split()[1] for one in events if "finished" in one] == ends
     if "FAILED" in ends:
         assert len(kafka.records(f"dlq.django.{queue}", 1)) == 1
+
+
+def public_fields(result):
+    """Ids and times differ between any two runs, so this says only what they are like. The order of the times has a test of its own."""
+    names = [field.name for field in dataclasses.fields(api.base.TaskResult) if not field.name.startswith("_")]
+    fields = {name: getattr(result, name) for name in (*names, "attempts", "is_finished")}
+    for name, value in fields.items():
+        if isinstance(value, datetime):
+            fields[name] = f"a time in {value.tzinfo}"
+    try:
+        fields["return_value"] = result.return_value
+    except ValueError as error:
+        fields["return_value"] = repr(error)
+    return fields | {
+        "id": (type(result.id), len(result.id)),
+        "task": {field.name: getattr(result.task, field.name) for field in dataclasses.fields(result.task)},
+        "args": repr(result.args),
+        "worker_ids": [type(one) for one in result.worker_ids],
+        "errors": [(one.exception_class, one.traceback.splitlines()[-3:]) for one in result.errors],  # without the frames of the backend
+        "is_result": isinstance(result, api.base.TaskResult),
+    }
+
+
+@contextmanager
+def recorded_signals(describe):
+    """Django's backend changes its result later, so each is described when its signal comes."""
+    found = []
+    names = {getattr(api.signals, name): name for name in ("task_enqueued", "task_started", "task_finished")}
+
+    def receive(sender, signal, task_result, **others):
+        is_from_backend = sender is type(task_result.task.get_backend())
+        found.append((names[signal], is_from_backend, others, sys.exc_info()[0], describe(task_result)))
+
+    for signal in names:
+        signal.connect(receive)
+    try:
+        yield found
+    finally:
+        for signal in names:
+            signal.disconnect(receive)
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+@pytest.mark.parametrize("how", ["return", "nothing", "raise", "change", "change and raise", "coroutine"])
+def test_the_signals_agree_with_those_of_djangos_own_backend(kafka, settings, use_tz, how):
+    settings.USE_TZ = use_tz
+
+    def enqueue():
+        return tasks.attempt.enqueue() if how == "coroutine" else tasks.echo.using(queue_name="mail").enqueue((1, {"a": None}), how=how)
+
+    configure(settings)
+    with recorded_signals(public_fields) as ours:
+        enqueue()
+        failures = kafka.run(check=False)
+    settings.TASKS = {"default": {"BACKEND": f"{api.tasks.__name__}.backends.immediate.ImmediateBackend", "QUEUES": ["default", "mail"]}}
+    with recorded_signals(public_fields) as djangos:
+        enqueue()
+    assert len(ours) == 3 and ours == djangos
+    assert len(failures) == ("raise" in how)
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+@pytest.mark.parametrize("outbox", [None, "default"])
+def test_each_signal_has_the_id_the_task_and_the_time_of_enqueue(kafka, settings, use_tz, outbox):
+    settings.USE_TZ = use_tz
+    configure(settings, outbox=outbox)
+    chronik.create_outbox("default")
+    with recorded_signals(lambda result: result) as signals:
+        with transaction.atomic():
+            result = tasks.note.using(run_after=datetime.now(UTC if use_tz else None)).enqueue()
+        kafka.relay("default")
+        kafka.run(due_within=60)
+    _, running, finished = seen = [signal[-1] for signal in signals]
+    assert [(one.id, one.task, one.enqueued_at) for one in seen] == [(result.id, result.task, result.enqueued_at)] * 3
+    assert result.enqueued_at <= running.started_at == finished.started_at == finished.last_attempted_at <= finished.finished_at
+
+
+@pytest.mark.parametrize("headers", [{}, {"enqueued_at": "yesterday"}])
+def test_a_record_without_the_time_of_enqueue_has_that_of_its_send(kafka, headers):
+    RAW.send({"task": "shop.tasks.mail", "args": [0], "kwargs": {}}, headers=headers)
+    kafka.run()
+    ((_, seen),) = tasks.calls
+    assert [seen.enqueued_at] == [record.timestamp for record in RAW.read()]
+
+
+def test_a_return_value_that_is_no_json_does_not_fail_the_task(kafka):
+    with recorded_signals(public_fields) as signals:
+        tasks.echo.enqueue([], "object")
+        assert kafka.run() == []
+    finished = signals[-1][-1]
+    assert (finished["status"], finished["return_value"]) == (api.Status.SUCCESSFUL, None)
 
 
 def test_a_receiver_that_raises_does_not_fail_the_task(kafka):

@@ -37,6 +37,21 @@ async def hang():
     await asyncio.Event().wait()
 
 
+@api.task
+def echo(value, how="return"):
+    """`how` chooses what the task does with the value, which is a list."""
+    if "change" in how:
+        value.append({"not", "JSON"})
+    if "raise" in how:
+        raise KeyError("no such order")
+    return {"return": (value, b"bytes"), "object": object()}.get(how)
+
+
+@api.task(takes_context=True)
+async def attempt(context):
+    return context.attempt, context.task_result.status
+
+
 def _select(number):
     with connection.cursor() as cursor:
         return cursor.execute("select %s", [number]).fetchone()[0]
