@@ -29,6 +29,7 @@ WANTED = os.environ.get(VARIABLE) or "0"
 MYPYC = "mypy>=2.4,<2.5"
 """Downloaded only for a build that compiles. This file depends on the C code that it writes, so raise the bound only after a build."""
 BELOW = f"chronik.{PLACE}"
+KOMBU_HOOK = "_chronik_kombu"
 PACKAGE_DATA = {"chronik": ["py.typed"], f"{BELOW}.gateway.console": ["static/*"]}
 GROUP = f"{BELOW}.chronik"
 """mypyc's name for the one shared library of all compiled modules. A dotted name makes it importable without a change of `sys.path`."""
@@ -280,7 +281,7 @@ def extensions() -> list[Extension]:
 
 def packages(root: Path) -> list[str]:
     """Return the names that the packages in `root` have in the wheel. The light build uses them, too."""
-    library = find_packages(root, include=["chronik", "chronik.*"])
+    library = find_packages(root, include=["chronik", "chronik.*", KOMBU_HOOK])
     program = find_packages(root, include=[*PACKAGES, *(f"{package}.*" for package in PACKAGES)])
     return [*library, *(f"{BELOW}.{name}" for name in program)]
 

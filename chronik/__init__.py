@@ -1,4 +1,4 @@
-"""Chronik, a Kafka-compatible broker. This is the only package that its installation makes importable.
+"""Chronik, a Kafka-compatible broker. Its installation makes only this package importable, and the hook `_chronik_kombu`.
 
 The broker runs in separate processes. Its packages (`cli`, `broker`, `raft`, `wal`, `admin_api`) are importable only there, so this package never
 imports them. They import its private packages `_kafka` and `_base`.

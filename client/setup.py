@@ -34,6 +34,7 @@ def main() -> None:
     extras = project["optional-dependencies"] | {"server": server}
     del extras["dev"]  # Chronik's own tests need the full build
     groups = {"console_scripts": project["scripts"], **project["entry-points"]}
+    hook = full_build["KOMBU_HOOK"]
     if "bdist_wheel" in sys.argv:
         shutil.rmtree(BUILD, ignore_errors=True)  # setuptools would put modules into the wheel that have been removed since the last build
     setup(
@@ -46,7 +47,7 @@ def main() -> None:
         extras_require=extras,
         entry_points={group: entry_points(targets) for group, targets in groups.items()},
         packages=full_build["packages"](ROOT),
-        package_dir={"chronik": "../chronik", full_build["BELOW"]: ".."},
+        package_dir={"chronik": "../chronik", hook: f"../{hook}", full_build["BELOW"]: ".."},
         package_data=full_build["PACKAGE_DATA"],
     )
 

@@ -4,6 +4,7 @@ FROM $BASE AS build
 WORKDIR /source
 COPY pyproject.toml setup.py constraints.txt README.md ./
 COPY chronik chronik
+COPY _chronik_kombu _chronik_kombu
 COPY wal wal
 COPY raft raft
 COPY broker broker

@@ -182,7 +182,7 @@ class Cluster:
         return self._access(user).for_aiokafka()
 
     def celery_url(self, user: str | None = None) -> str:
-        """Address, login and TLS for Celery: `Celery(broker=kafka.celery_url())`, after `import chronik.celery`."""
+        """Address, login and TLS for Celery: `Celery(broker=kafka.celery_url())`."""
         return self._access(user).for_celery()
 
     def schema_registry_config(self, user: str | None = None) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The wheel in a new environment: one importable name, compiled modules, and a broker that works beside a user's packages `cli` and `broker`."""
+"""The wheel in a new environment: one public name, compiled modules, and a broker that works beside a user's packages `cli` and `broker`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ import chronik
 from benchmarks.ports import free_base
 from chronik._packages import CHECKOUT, PACKAGES, PLACE, VARIABLE
 from raft.transport import protobuf
-from setup import COMPILED
+from setup import COMPILED, KOMBU_HOOK
 from tests.packaging.build import clean_environment
 
 # It may compile, and it installs from the package index.
@@ -45,11 +45,11 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_the_installation_adds_one_importable_name(installed: Path, tmp_path: Path) -> None:
+def test_the_installation_adds_one_package_and_the_hook_for_kombu(installed: Path, tmp_path: Path) -> None:
     files = next(installed.parent.glob("lib/python*/site-packages/chronik-*.dist-info"))
     distribution = Distribution.at(files)
-    assert {file.parts[0] for file in distribution.files or () if ".." not in file.parts} == {"chronik", files.name}
-    assert (distribution.read_text("top_level.txt") or "").split() == ["chronik"]
+    assert {file.parts[0] for file in distribution.files or () if ".." not in file.parts} == {"chronik", KOMBU_HOOK, files.name}
+    assert (distribution.read_text("top_level.txt") or "").split() == [KOMBU_HOOK, "chronik"]
     assert distribution.version == chronik.__version__
     search = "import importlib.util, sys; print([name for name in sys.argv[1:] if importlib.util.find_spec(name)])"
     assert run(installed / "python", "-c", search, *OUR_NAMES, "chronik", "chronik__mypyc", PLACE, where=tmp_path).stdout == "['chronik']\n"
