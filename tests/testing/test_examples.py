@@ -1,4 +1,4 @@
-"""Runs the examples of docs/guides/testing.md in a foreign project, which has its own `cli` and `broker` packages and no conftest.py.
+"""Runs the examples of docs/guides/testing.md and its reference in a foreign project with its own `cli` and `broker` packages and no conftest.py.
 
 The project sees Chronik as installed: the package `chronik`, with the broker's packages below it, and the entry point of the pytest plugin.
 """
@@ -18,7 +18,7 @@ import pytest
 from benchmarks.ports import free_base
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "guides" / "testing.md").read_text()
+PAGE = "".join((ROOT / "docs" / folder / "testing.md").read_text() for folder in ("guides", "reference"))
 EXAMPLES = dict(re.findall(r"```python\n# (test_\w+\.py)\n(.*?)```", PAGE, re.DOTALL))
 PACKAGES = ("admin_api", "broker", "cli", "gateway", "raft", "supervisor", "wal")
 

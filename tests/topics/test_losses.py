@@ -158,7 +158,7 @@ async def test_a_resend_under_latest_undoes_no_newer_value(kafka):
 
 async def test_the_runbook_for_a_retired_handler(shop):
     page = (ROOT / "docs/operations/retire-handler.md").read_text().replace("billing", "bill")
-    count, run_now, resend, *deletions = re.findall(r"^   chronik (.*)", page, re.MULTILINE)
+    count, run_now, resend, *deletions = re.findall(r"^(?:\$ )?chronik (.*?)(?: --yes)?$", page, re.MULTILINE)
     assert "2 dead" in ctl(shop, count)
     assert "made 1 job due" in ctl(shop, f"{run_now} --yes") and "resent 2 jobs" in ctl(shop, f"{resend} --yes")
     assert [counts(shop, f"{command} --yes") for command in deletions] == [(5, 0), (0, 0)]

@@ -98,10 +98,17 @@ def test_the_guide_to_rates_and_turns(kafka, tmp_path):
     python(kafka, tmp_path, "limited.py")
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "limited"):
         wait_for_text(kafka, tmp_path / "log", "calling ada")
-        for command in (ROOT / page).read_text().splitlines():
-            if command.startswith("chronik config"):
-                python(kafka, tmp_path, *CHRONIK[1:], *command.partition("#")[0].split()[1:])
         wait_for_text(kafka, tmp_path / "log", "indexing a new title")
+        text = (ROOT / page).read_text()
+        for program in re.findall(r"^(?:\$ )?python -c '(.*)'$", text, re.MULTILINE):
+            python(kafka, tmp_path, "-c", program)
+        wait_for_text(kafka, tmp_path / "log", "calling ada", count=2)
+        assert "calling contact 499" not in (tmp_path / "log").read_text()
+        wait_for_text(kafka, tmp_path / "log", "indexing draft 3")
+        changes = re.findall(r"^(?:\$ )?chronik (config [^#\n]*)", text, re.MULTILINE)
+        assert len(changes) == 4
+        for change in changes:
+            python(kafka, tmp_path, *CHRONIK[1:], *change.split())
 
 
 def test_the_guide_to_schedules(kafka, tmp_path):
