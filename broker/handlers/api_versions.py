@@ -1,7 +1,8 @@
 """ApiVersions (key 18), versions 0-5: list the served APIs with their versions, and the feature levels.
 
 v1 throttle time · v2 same · v3 flexible, client's name and version, features · v4 features whose lowest version is 0 (KAFKA-17011).
-v5 the cluster and the node that the client means to reach (KIP-1242). Our tagged field `any_order` lets responses pass each other.
+v5 the cluster and the node that the client means to reach (KIP-1242). Our tagged field `any_order` lets responses pass each other,
+and `include_time` asks for the node's clock.
 The response header is v0 in every version. The dispatcher responds to an unsupported version in version 0 (KIP-511). Produce is advertised from
 version 0, because librdkafka needs it (KAFKA-18659); its versions 0-2 are refused.
 """
@@ -65,6 +66,7 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
             FinalizedFeatureKey(name=name, max_version_level=level, min_version_level=level) for name, level in levels.items() if level
         ],
         any_order=body.any_order,
+        time_ms=services.broker.wall_time_ms() if body.include_time else -1,
     )
 
 

@@ -174,9 +174,10 @@ def _safe_replicas(request: StructSchema, response: StructSchema) -> Roots:
     return _after(request, "validate_only", _own(_field("wants_safe_replicas", "bool", 5))), response
 
 
-def _any_order(request: StructSchema, response: StructSchema) -> Roots:
+def _any_order_and_time(request: StructSchema, response: StructSchema) -> Roots:
     any_order = _own(_field("any_order", "bool", 3))
-    return replace(request, fields=(*request.fields, any_order)), replace(response, fields=(*response.fields, any_order))
+    request = replace(request, fields=(*request.fields, any_order, _own(_field("include_time", "bool", 3), 1)))
+    return request, replace(response, fields=(*response.fields, any_order, _own(_field("time_ms", "int64", 3, default=-1), 1)))
 
 
 def _held_bytes(request: StructSchema, response: StructSchema) -> Roots:
@@ -190,7 +191,7 @@ def _intact_offsets(request: StructSchema, response: StructSchema) -> Roots:
 
 
 _OWN_FIELDS = {
-    "ApiVersionsRequest": _any_order,
+    "ApiVersionsRequest": _any_order_and_time,
     "CreateTopicsRequest": _safe_replicas,
     "AlterShareGroupOffsetsRequest": _job_changes,
     "DescribeConfigsRequest": _held_bytes,

@@ -25,7 +25,7 @@ _S_q = Struct(">q")
 
 
 class ApiVersionsRequest(Message):
-    __slots__ = ("client_software_name", "client_software_version", "cluster_id", "node_id", "any_order")
+    __slots__ = ("client_software_name", "client_software_version", "cluster_id", "node_id", "any_order", "include_time")
 
     api_key = 18
     min_version = 0
@@ -37,6 +37,7 @@ class ApiVersionsRequest(Message):
     cluster_id: str | None
     node_id: int
     any_order: bool
+    include_time: bool
 
     def __init__(
         self,
@@ -46,12 +47,14 @@ class ApiVersionsRequest(Message):
         cluster_id: str | None = None,
         node_id: int = -1,
         any_order: bool = False,
+        include_time: bool = False,
     ) -> None:
         self.client_software_name = client_software_name
         self.client_software_version = client_software_version
         self.cluster_id = cluster_id
         self.node_id = node_id
         self.any_order = any_order
+        self.include_time = include_time
 
 
 class ApiVersion(Structure):
@@ -112,7 +115,7 @@ class FinalizedFeatureKey(Structure):
 
 
 class ApiVersionsResponse(Message):
-    __slots__ = ("error_code", "api_keys", "throttle_time_ms", "supported_features", "finalized_features_epoch", "finalized_features", "zk_migration_ready", "any_order")
+    __slots__ = ("error_code", "api_keys", "throttle_time_ms", "supported_features", "finalized_features_epoch", "finalized_features", "zk_migration_ready", "any_order", "time_ms")
 
     api_key = 18
     min_version = 0
@@ -127,6 +130,7 @@ class ApiVersionsResponse(Message):
     finalized_features: list[FinalizedFeatureKey]
     zk_migration_ready: bool
     any_order: bool
+    time_ms: int
 
     def __init__(
         self,
@@ -139,6 +143,7 @@ class ApiVersionsResponse(Message):
         finalized_features: list[FinalizedFeatureKey] = UNSET,
         zk_migration_ready: bool = False,
         any_order: bool = False,
+        time_ms: int = -1,
     ) -> None:
         self.error_code = error_code
         self.api_keys = [] if api_keys is UNSET else api_keys
@@ -148,6 +153,7 @@ class ApiVersionsResponse(Message):
         self.finalized_features = [] if finalized_features is UNSET else finalized_features
         self.zk_migration_ready = zk_migration_ready
         self.any_order = any_order
+        self.time_ms = time_ms
 
 
 def _decode_api_versions_request_v0(buffer, position, size):
@@ -157,6 +163,7 @@ def _decode_api_versions_request_v0(buffer, position, size):
     item.cluster_id = None
     item.node_id = -1
     item.any_order = False
+    item.include_time = False
     return item, position
 
 
@@ -192,6 +199,7 @@ def _decode_api_versions_request_v3(buffer, position, size):
     _tags = buffer[position]
     position += 1
     any_order = False
+    include_time = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -208,6 +216,11 @@ def _decode_api_versions_request_v3(buffer, position, size):
                 position += 1
                 if position != _tag_end:
                     raise bad_tag("ApiVersionsRequest.any_order", position, _tag_end)
+            elif _tag == 10001:
+                include_time = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsRequest.include_time", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ApiVersionsRequest)
@@ -216,6 +229,7 @@ def _decode_api_versions_request_v3(buffer, position, size):
     item.cluster_id = None
     item.node_id = -1
     item.any_order = any_order
+    item.include_time = include_time
     return item, position
 
 
@@ -234,7 +248,7 @@ def _encode_api_versions_request_v3(out, item):
     else:
         write_uvarint(out, _n)
     out += _raw
-    if item.any_order:
+    if item.any_order or item.include_time:
         _count = 0
         _section = bytearray()
         if item.any_order:
@@ -242,6 +256,11 @@ def _encode_api_versions_request_v3(out, item):
             _body = bytearray()
             _body += _S_t.pack(item.any_order)
             write_tag(_section, 10000, _body)
+        if item.include_time:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_time)
+            write_tag(_section, 10001, _body)
         write_uvarint(out, _count)
         out += _section
     else:
@@ -288,6 +307,7 @@ def _decode_api_versions_request_v5(buffer, position, size):
     node_id, _tags = _S_iB.unpack_from(buffer, position)
     position += 5
     any_order = False
+    include_time = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -304,6 +324,11 @@ def _decode_api_versions_request_v5(buffer, position, size):
                 position += 1
                 if position != _tag_end:
                     raise bad_tag("ApiVersionsRequest.any_order", position, _tag_end)
+            elif _tag == 10001:
+                include_time = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsRequest.include_time", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ApiVersionsRequest)
@@ -312,6 +337,7 @@ def _decode_api_versions_request_v5(buffer, position, size):
     item.cluster_id = cluster_id
     item.node_id = node_id
     item.any_order = any_order
+    item.include_time = include_time
     return item, position
 
 
@@ -343,7 +369,7 @@ def _encode_api_versions_request_v5(out, item):
         write_uvarint(out, _n)
     out += _raw
     out += _S_i.pack(item.node_id)
-    if item.any_order:
+    if item.any_order or item.include_time:
         _count = 0
         _section = bytearray()
         if item.any_order:
@@ -351,6 +377,11 @@ def _encode_api_versions_request_v5(out, item):
             _body = bytearray()
             _body += _S_t.pack(item.any_order)
             write_tag(_section, 10000, _body)
+        if item.include_time:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_time)
+            write_tag(_section, 10001, _body)
         write_uvarint(out, _count)
         out += _section
     else:
@@ -408,6 +439,7 @@ def _decode_api_versions_response_v0(buffer, position, size):
     item.finalized_features = []
     item.zk_migration_ready = False
     item.any_order = False
+    item.time_ms = -1
     return item, position
 
 
@@ -444,6 +476,7 @@ def _decode_api_versions_response_v1(buffer, position, size):
     item.finalized_features = []
     item.zk_migration_ready = False
     item.any_order = False
+    item.time_ms = -1
     return item, position
 
 
@@ -547,6 +580,7 @@ def _decode_api_versions_response_v3(buffer, position, size):
     finalized_features = []
     zk_migration_ready = False
     any_order = False
+    time_ms = -1
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -601,6 +635,11 @@ def _decode_api_versions_response_v3(buffer, position, size):
                 position += 1
                 if position != _tag_end:
                     raise bad_tag("ApiVersionsResponse.any_order", position, _tag_end)
+            elif _tag == 10001:
+                time_ms = _S_q.unpack_from(buffer, position)[0]
+                position += 8
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsResponse.time_ms", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ApiVersionsResponse)
@@ -612,6 +651,7 @@ def _decode_api_versions_response_v3(buffer, position, size):
     item.finalized_features = finalized_features
     item.zk_migration_ready = zk_migration_ready
     item.any_order = any_order
+    item.time_ms = time_ms
     return item, position
 
 
@@ -655,7 +695,7 @@ def _encode_api_versions_response_v3(out, item):
     if _items:
         _encode_api_version_list_v3(out, _items)
     out += _S_i.pack(item.throttle_time_ms)
-    if item.supported_features or item.finalized_features_epoch != -1 or item.finalized_features or item.zk_migration_ready or item.any_order:
+    if item.supported_features or item.finalized_features_epoch != -1 or item.finalized_features or item.zk_migration_ready or item.any_order or item.time_ms != -1:
         _count = 0
         _section = bytearray()
         if item.supported_features:
@@ -697,6 +737,11 @@ def _encode_api_versions_response_v3(out, item):
             _body = bytearray()
             _body += _S_t.pack(item.any_order)
             write_tag(_section, 10000, _body)
+        if item.time_ms != -1:
+            _count += 1
+            _body = bytearray()
+            _body += _S_q.pack(item.time_ms)
+            write_tag(_section, 10001, _body)
         write_uvarint(out, _count)
         out += _section
     else:
