@@ -1,4 +1,4 @@
-"""HTTP client of a schema registry, Chronik's or any other. It asks the first address that accepts a connection."""
+"""HTTP client of a schema registry, Chronik's or any other. It asks the first address that responds."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ import json
 from base64 import b64encode
 from collections.abc import Iterable, Mapping
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from chronik._base.tls import tls_context
 from chronik._kafka.client.connection.login import Access
+from chronik._kafka.client.connection.race import AllFailedError, race
 from chronik._kafka.client.errors import Cause, ClientError, UnknownResultError, UnreachableError
 from chronik._values.address import Address
 
@@ -41,6 +43,8 @@ class RegistryClient:
         """Segments that are None are left out. Raises RegistryRefusedError, and UnreachableError without an answer."""
         path = self._path + "".join("/" + quote(str(one), safe="", errors="surrogateescape") for one in segments if one is not None)
         target = f"{path}?{urlencode(query)}".rstrip("?")
+        if len(self._addresses) > 1:
+            self._put_responsive_first()
         reasons = []
         for address in tuple(self._addresses):
             sent = False
@@ -56,12 +60,31 @@ class RegistryClient:
                     raise UnknownResultError(f"{address} gave no valid response: {error}. The change may have been made") from error
                 reasons.append(f"{address}: {error}")
                 self._addresses.append(self._addresses.pop(0))
-        raise UnreachableError(f"no schema registry can be reached ({'; '.join(reasons)})", Cause.NO_REGISTRY)
+        raise _unreachable("; ".join(reasons))
+
+    def _put_responsive_first(self) -> None:
+        """Race a request that changes nothing, so that a change goes to one address at a time."""
+        attempts = [((one.host, one.port), partial(self._greet, one)) for one in self._addresses]
+        try:
+            _, first = race(attempts, (OSError, HTTPException, ValueError))
+        except AllFailedError as error:
+            raise _unreachable(str(error)) from None
+        self._addresses = sorted(self._addresses, key=lambda other: other != first)
+
+    def _greet(self, address: Address) -> Address:
+        with closing(self._connection(address)) as connection:
+            connection.request("GET", f"{self._path}/", headers=self._headers)
+            connection.getresponse().read()
+        return address
 
     def _connection(self, address: Address) -> HTTPConnection:
         if address.scheme == "https" or (self._tls and not address.scheme):
             return HTTPSConnection(address.host, address.port, timeout=self._timeout_s, context=self._tls or tls_context())
         return HTTPConnection(address.host, address.port, timeout=self._timeout_s)
+
+
+def _unreachable(reasons: str) -> UnreachableError:
+    return UnreachableError(f"no schema registry can be reached ({reasons})", Cause.NO_REGISTRY)
 
 
 def _checked(status: int, body: bytes) -> Any:

@@ -119,7 +119,7 @@ class KafkaSource:
         found = self._find(topic, topic_id, first)
         node = found.leader(first)
         positions = {(topic, number): FetchPosition(topic_id, offset) for number, offset in offsets.items() if found.leaders.get(number) == node}
-        result = Fetch(self._client.broker(node), positions, FetchOptions(WAIT_MS, bytes_max, RESPONSE_BYTES_MAX)).finish()
+        result = Fetch(self._client.broker(node, positions), positions, FetchOptions(WAIT_MS, bytes_max, RESPONSE_BYTES_MAX)).finish()
         with_gaps = [tp for tp, one in result.partitions if skips_offsets(one.records or b"", offsets[tp[1]])]
         left = retained(self._client, with_gaps) if with_gaps else {}
         return Fetched(tuple(_piece(topic, one, offsets[tp[1]], left.get(tp)) for tp, one in result.partitions), result.throttle_ms > 0)

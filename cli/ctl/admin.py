@@ -10,19 +10,22 @@ from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from copy import copy
+from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, NamedTuple
 
 from admin_api import local_token
 from chronik._base.address import join_address
+from chronik._kafka.client.connection.race import HEAD_START_S, AllFailedError, race
 from chronik._kafka.client.settings.addresses import http_addresses, path_of
 from chronik._values.secret import read_token
 from cli.ctl.exits import CommandError, Exit, explained, reading, usage
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
 """Exit codes by HTTP status. All other errors are FAILED."""
+LIVE = "/health/live"
 PATIENCE_S = 2.0
-"""After this time without a response, the next node is asked."""
+"""After this time without a response, a GET also goes to the next node. That of LIVE does so sooner, because it costs a node nothing."""
 
 
 class NotConnectedError(OSError):
@@ -61,6 +64,7 @@ class Admin:
             path = path_of(addresses)
         self._nodes = [(one.host, one.port) for one in given]
         self._paths = dict.fromkeys(self._nodes, path)
+        self._has_response = False
         self._access = access
         self._note = note
         self._tls = None
@@ -111,7 +115,7 @@ class Admin:
     def one_node(self, node_id: int | None = None) -> Admin:
         """A client that asks only this node, or for None the first one that responds."""
         if node_id is None:
-            self.ask("/health/live")
+            self.ask(LIVE)
             return self._only(*self._nodes[0])
         return self.for_node(self._members(node_id)[0])
 
@@ -132,26 +136,26 @@ class Admin:
 
         A node that hangs accepts connections, and does not respond. So no node is waited for long while there are others.
         """
+        needs_live_node = body is not None or not (self._has_response or path == LIVE)
+        if needs_live_node and len(self._nodes) > 1:
+            self.ask(LIVE)  # moves a node that responds to the front: a change is sent only once
         if body is not None:
-            if len(self._nodes) > 1:
-                self.ask("/health/live")  # moves a node that responds to the front: a change is sent only once
             return self._change(path, body)
-        reasons = {}
-        waiting = list(self._nodes)
-        for timeout_s in (PATIENCE_S, self._timeout_s) if len(waiting) > 1 and self._timeout_s > PATIENCE_S else (self._timeout_s,):
-            for node in tuple(waiting):
-                try:
-                    reply = self._exchange(node, timeout_s, path)
-                except TimeoutError:
-                    reasons[node] = f"no response within {timeout_s:g} s"
-                except (OSError, HTTPException, ValueError) as error:
-                    reasons[node] = str(error) or type(error).__name__
-                    waiting.remove(node)
-                else:
-                    self._nodes.sort(key=lambda other: other != node)  # ask it first from now on
-                    return reply
-        why = "; ".join(f"{host}:{port}: {reason}" for (host, port), reason in reasons.items())
-        raise CommandError(Exit.UNREACHABLE, f"no node can be reached ({why}); start the cluster, or name the admin port of a node with --admin")
+        attempts = [(node, partial(self._exchange, node, self._timeout_s, path)) for node in self._nodes]
+        try:
+            node, reply = race(attempts, (OSError, HTTPException, ValueError), head_start_s=HEAD_START_S if path == LIVE else PATIENCE_S)
+        except AllFailedError as error:
+            why = "; ".join(f"{host}:{port}: {self._reason(failure)}" for (host, port), failure in error.failures)
+            advice = "start the cluster, or name the admin port of a node with --admin"
+            raise CommandError(Exit.UNREACHABLE, f"no node can be reached ({why}); {advice}") from None
+        self._nodes = sorted(self._nodes, key=lambda other: other != node)  # ask it first from now on
+        self._has_response = True
+        return reply
+
+    def _reason(self, error: Exception) -> str:
+        if isinstance(error, TimeoutError):
+            return f"no response within {self._timeout_s:g} s"
+        return str(error) or type(error).__name__
 
     def _change(self, path: str, body: Mapping[str, Any]) -> Reply:
         node = host, port = self._nodes[0]

@@ -43,7 +43,7 @@ def _ask(
                 asked = ListOffsetsPartition(partition_index=number, timestamp=wanted[name, number])
                 topics.setdefault(name, ListOffsetsTopic(name=name)).partitions.append(asked)
             request = ListOffsetsRequest(replica_id=-1, isolation_level=isolation, topics=list(topics.values()), include_intact=include_intact)
-            answer = client.broker(node).ask(request, ListOffsetsResponse)
+            answer = client.broker(node, tps).ask(request, ListOffsetsResponse)
             for topic in answer.topics:
                 for partition in topic.partitions:
                     check_leader(partition.error_code, f"offsets of {topic.name}-{partition.partition_index}")

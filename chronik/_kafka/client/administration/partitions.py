@@ -16,7 +16,7 @@ def delete_records(client: Client, topic: str, offsets: dict[int, int]) -> None:
         for leader, tps in client.leaders([(topic, number) for number in left]).items():
             own = [deletion.DeleteRecordsPartition(partition_index=number, offset=left[number]) for _, number in tps]
             request = deletion.DeleteRecordsRequest(topics=[deletion.DeleteRecordsTopic(name=topic, partitions=own)], timeout_ms=client.timeout_ms)
-            for found in client.broker(leader).ask(request, deletion.DeleteRecordsResponse).topics[0].partitions:
+            for found in client.broker(leader, tps).ask(request, deletion.DeleteRecordsResponse).topics[0].partitions:
                 check_leader(found.error_code, f"delete records of {topic}-{found.partition_index}")
                 del left[found.partition_index]
 

@@ -7,8 +7,9 @@ from typing import Any
 
 from chronik._clock import monotonic
 from chronik._kafka.client.administration.topics import RESOURCES
-from chronik._kafka.client.connection.client import METADATA_VERSION, Client
+from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.connection.moves import METADATA_VERSION
 from chronik._kafka.client.connection.setup_cache import METADATA, Key, Version
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse

@@ -5,17 +5,24 @@ from __future__ import annotations
 import copy
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar
 
+from chronik._base.address import join_address
 from chronik._clock import monotonic
 from chronik._kafka.client import retries
+from chronik._kafka.client.connection import moves
 from chronik._kafka.client.connection.connection import CLIENT_ID, OPEN, Connection
+from chronik._kafka.client.connection.doubts import doubts
 from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.connection.metadata import Address, MetadataCache, MetadataSnapshot, TopicMetadata, check_topic
+from chronik._kafka.client.connection.moves import FIND_COORDINATOR_VERSION, METADATA_VERSION, HasMoved
+from chronik._kafka.client.connection.race import AllFailedError, Attempt, race
 from chronik._kafka.client.connection.setup_cache import Key
 from chronik._kafka.client.errors import (
     Cause,
+    ClientError,
     NetworkError,
     NoBrokerError,
     RefusedError,
@@ -30,7 +37,8 @@ from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorR
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
 from chronik._values.address import read_addresses
 
-METADATA_VERSION = 12
+IDLE_S_MAX = 10.0
+"""A connection that was idle for longer is greeted before it gets a request: a NAT may have dropped it."""
 
 Result = TypeVar("Result")
 
@@ -44,6 +52,7 @@ class Client:
     """A blocking Kafka client that finds leaders and coordinators.
 
     A context manager for one thread at a time. Connections are opened when they are needed, and kept until `close`.
+    It does not wait for a silent broker if another can serve the request (docs/adr/0160).
 
     `seconds` limits each response, and the retries of one request. `hosts`, `ports`: of brokers, by node id, instead of those that they advertise.
     `client_id`: its name in groups and quotas. `cache`: that of other clients with the same login.
@@ -68,11 +77,19 @@ class Client:
         self.cache = cache or MetadataCache()
         self._reads_setup_cache = False
         self._connections: dict[Connection, Address] = {}
+        self._is_repeatable = False
+        """Whether the present work is an attempt that its caller repeats."""
+        self._has_left = False
+        """Whether it has left a doubted broker since its last success."""
+        self._witness: Client | None = None
+        """The client that asks other brokers about a doubted one."""
 
     def another(self) -> Self:
         """A client of the same cluster, with the same login and cache, for another thread."""
         other = copy.copy(self)
         other._connections = {}
+        other._is_repeatable = False
+        other._witness = None
         return other
 
     def for_setup(self) -> Self:
@@ -111,60 +128,84 @@ class Client:
     def _open(self, address: Address) -> Connection:
         return Connection(*address, self.seconds, self._client_id, self._access)
 
-    def _connect(self, address: Address) -> Connection:
-        """An idle connection. One that waits for a response stays with the caller who has sent the request."""
-        for connection, own in self._connections.items():
-            if own == address and connection.is_reusable():
-                return connection
-        self._drop_closed()
+    def _open_and_greet(self, address: Address) -> Connection:
         try:
             connection = self._open(address)
+        except NetworkError:
+            raise
         except OSError as error:
-            if isinstance(error, TimeoutError) or isinstance(error.__cause__, TimeoutError):
-                self.cache.silent.add(address)
-            if isinstance(error, NetworkError):  # of the login, so no request of the caller was sent
-                raise NetworkError(str(error), error.cause) from error
             raise NetworkError(f"{address[0]}:{address[1]}: {error.strerror or error}") from error
+        return _greeted(connection)
+
+    def _idle(self) -> dict[Address, Connection]:
+        """Return an idle connection for each address that has one. One that waits for a response stays with the caller who has sent the request."""
+        self._connections = {connection: address for connection, address in self._connections.items() if not connection.is_closed}
+        return {address: connection for connection, address in self._connections.items() if not connection.in_flight}
+
+    def _ready(self, wanted: Address | None) -> Connection | None:
+        """Return a connection that needs no greeting. None stands for any address."""
+        for connection, address in self._connections.items():
+            is_trusted = wanted in (None, address) and connection.idle_s < IDLE_S_MAX and not (doubts and address in doubts)
+            if is_trusted and connection.is_reusable():
+                return connection
+        return None
+
+    def _reach(self, addresses: Sequence[Address], watch: Callable[[], None] | None = None) -> Connection:
+        """Return a connection to the first of `addresses` that responds. Raises AllFailedError."""
+        attempts: list[Attempt[Connection]] = [(address, partial(self._open_and_greet, address)) for address in addresses]
+        idle = self._idle()
+        former = next((idle[one] for one in addresses if one in idle and one not in doubts and idle[one].is_reusable()), None)
+        if former is not None:
+            former.set_watcher(None)
+            attempts.insert(0, (self._connections.pop(former), partial(_greeted, former)))
+        for address in addresses:
+            if address in idle and address in doubts and idle[address] is not former:
+                idle[address].close()
+        address, connection = race(attempts, (NetworkError,), Connection.close, watch)
         self._connections[connection] = address
         return connection
 
-    def _drop_closed(self) -> None:
-        for connection in [one for one in self._connections if one.is_closed]:
-            address = self._connections.pop(connection)
-            if connection.has_timed_out:
-                self.cache.silent.add(address)
+    def _connect(self, address: Address, has_moved: HasMoved) -> Connection:
+        connection = self._ready(address)
+        if connection is None:
+            watch = partial(self._watch_opening, address, has_moved, monotonic()) if self._has_several_brokers else None
+            try:
+                connection = self._reach([address], watch)
+            except AllFailedError as error:
+                last = error.failures[-1].error
+                raise NetworkError(str(last), _cause(error)) from last  # no request of the caller was sent
+        connection.set_watcher(partial(self._watch_response, address, has_moved))
+        return connection
 
     def any(self) -> Connection:
         """A connection to the first broker that responds. Raises NoBrokerError with the reason of each."""
-        self._drop_closed()
-        idle = [address for connection, address in self._connections.items() if not connection.in_flight]
-        failures: list[NetworkError] = []
-        for address in sorted(dict.fromkeys((*idle, *self._servers, *self.brokers.values())), key=self.cache.silent.__contains__):
-            try:
-                connection = self._connect(address)
-                connection.versions()
-            except NetworkError as error:
-                failures.append(error)
-                self._drop_closed()
-            else:
-                self.cache.silent.discard(address)
-                return connection
-        cause = next((one.cause for one in failures if one.cause), Cause.NO_BROKER)
-        raise NoBrokerError(f"no broker can be reached ({'; '.join(map(str, failures))})", cause)
+        connection = self._ready(None) or self._reach_any(self._idle())
+        may_leave = not self._has_left  # slow brokers could otherwise take turns for ever
+        connection.set_watcher(partial(self._watch_response, self._connections[connection], moves.anyone_responds) if may_leave else None)
+        return connection
 
-    def broker(self, node_id: int) -> Connection:
-        """A connection to a broker that the metadata has named."""
+    def _reach_any(self, first: Iterable[Address]) -> Connection:
+        try:
+            return self._reach(list(dict.fromkeys((*first, *self._servers, *self.brokers.values()))))
+        except AllFailedError as error:
+            reasons = {one.address: str(one.error) for one in error.failures}
+            raise NoBrokerError(f"no broker can be reached ({'; '.join(reasons.values())})", _cause(error) or Cause.NO_BROKER) from None
+
+    def broker(self, node_id: int, led: Collection[TopicPartition] = ()) -> Connection:
+        """A connection to a broker that the metadata has named. `led`: the partitions for which the request needs it."""
         if node_id not in self.cache.addresses:
             self.metadata([])
         if node_id not in self.cache.addresses:
             raise RefusedError(f"broker {node_id}", ErrorCode.BROKER_ID_NOT_REGISTERED, f"the running brokers are {sorted(self.brokers)}")
-        return self._connect(self.cache.addresses[node_id])
+        return self._connect(self.cache.addresses[node_id], partial(moves.has_other_leader, node_id, led))
 
     def close(self) -> None:
         """Close all connections. The next request opens new ones."""
         for connection in self._connections:
             connection.close()
-        self._drop_closed()
+        self._connections = {}
+        if self._witness is not None:
+            self._witness.close()
 
     def __enter__(self) -> Self:
         return self
@@ -172,12 +213,53 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    # -- silent brokers -------------------------------------------------------------------------------------------
+
+    @property
+    def _has_several_brokers(self) -> bool:
+        return len(self.cache.addresses) > 1 or len(self._servers) > 1
+
+    def _watch_opening(self, address: Address, has_moved: HasMoved, began_s: float) -> None:
+        self._inquire(address, monotonic() - began_s)
+        if self._may_leave(address, has_moved):
+            raise NetworkError(f"{join_address(*address)} does not respond, and another broker has taken over")
+
+    def _watch_response(self, address: Address, has_moved: HasMoved, late_s: float) -> None:
+        self._inquire(address, late_s)
+        if self._is_repeatable and self._may_leave(address, has_moved):
+            self._has_left = True
+            raise UnansweredError(f"{join_address(*address)} does not respond, and another broker has taken over")
+
+    def _inquire(self, address: Address, late_s: float) -> None:
+        if self._has_several_brokers and address not in doubts:
+            self.cache.inquiries.maybe_start(address, late_s, self._greet_first)
+
+    def _greet_first(self, address: Address) -> None:
+        """Race a broker against the others. Any thread may call it."""
+        with self.another() as client:
+            client._reach_any([address])
+
+    def _may_leave(self, address: Address, has_moved: HasMoved) -> bool:
+        """Return whether the broker is doubted, and another confirms that the request belongs elsewhere."""
+        if not self._has_several_brokers or address not in doubts:
+            return False
+        self._witness = self._witness or self.another()
+        with suppress(ClientError, OSError):  # the request goes on waiting
+            other = self._witness.any()
+            return address in doubts and has_moved(other)
+        return False
+
     # -- retries --------------------------------------------------------------------------------------------------
 
-    def attempt(self, work: Callable[[], Result]) -> Result:
-        """Call `work` once. After a retriable error, the next attempt looks for the leaders again."""
+    def attempt(self, work: Callable[[], Result], repeatable: bool = True) -> Result:
+        """Call `work` once. After a retriable error, the next attempt looks for the leaders again.
+
+        `repeatable`: it may end early with UnansweredError, if its broker is silent and another can serve it.
+        """
+        outer = self._is_repeatable
+        self._is_repeatable = repeatable
         try:
-            return work()
+            result = work()
         except Exception as error:
             if retries.is_retriable(error):
                 self.cache.expire()
@@ -186,6 +268,10 @@ class Client:
                     if not connection.in_flight:
                         connection.close()
             raise
+        finally:
+            self._is_repeatable = outer
+        self._has_left = False
+        return result
 
     def retry(self, work: Callable[[], Result], repeatable: bool = True) -> Result:
         """Call `work` until it succeeds, at most for the timeout. It fails at once if no broker at all can be reached.
@@ -198,7 +284,7 @@ class Client:
             return is_safe and retries.is_retriable(error) and not isinstance(error, NoBrokerError)
 
         try:
-            return retries.retry(partial(self.attempt, work), self.seconds, may_repeat)
+            return retries.retry(partial(self.attempt, work, repeatable), self.seconds, may_repeat)
         except UnansweredError as error:
             if not repeatable:
                 raise UnknownResultError(f"{error}. The change may have been made; look before you try again", error.cause) from error
@@ -278,19 +364,31 @@ class Client:
     def controller(self) -> Connection:
         """A connection to the controller, which older brokers need for changes of topics."""
         controller = self.metadata([]).controller_id
-        return self.broker(controller) if controller in self.brokers else self.any()
+        address = self.brokers.get(controller)
+        return self.any() if address is None else self._connect(address, partial(moves.has_other_controller, controller))
 
     def coordinator(self, group: str) -> Connection:
-        return self.found_coordinator(self.find_coordinator(group))
+        return self.found_coordinator(self.find_coordinator(group), group)
 
-    def found_coordinator(self, found: FindCoordinatorResponse) -> Connection:
-        return self._connect(self._address(found.node_id, found.host, found.port))
+    def found_coordinator(self, found: FindCoordinatorResponse, group: str | None = None) -> Connection:
+        node = found.node_id
+        has_moved = partial(moves.has_other_leader, node, ()) if group is None else partial(moves.has_other_coordinator, node, group)
+        return self._connect(self._address(node, found.host, found.port), has_moved)
 
     def find_coordinator(self, group: str) -> FindCoordinatorResponse:
         prefetched = self.cache.setup.coordinators.pop(group, None) if self._reads_setup_cache else None
         if prefetched is not None:
             return prefetched
         request = FindCoordinatorRequest(key=group, key_type=0)
-        found = self.any().ask(request, FindCoordinatorResponse, 3)
+        found = self.any().ask(request, FindCoordinatorResponse, FIND_COORDINATOR_VERSION)
         check(found.error_code, f"coordinator of group {group}", found.error_message)
         return found
+
+
+def _greeted(connection: Connection) -> Connection:
+    connection.greet()
+    return connection
+
+
+def _cause(error: AllFailedError) -> Cause | None:
+    return next((one.error.cause for one in error.failures if isinstance(one.error, NetworkError) and one.error.cause), None)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import selectors
 import socket
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from math import inf
 from typing import Self
 
@@ -23,6 +24,10 @@ CLIENT_ID = "chronik"
 OPEN = Access()
 TRUSTED_S = 0.2
 """A connection that was used so recently is taken to be open."""
+WATCH_S = 0.25
+"""A watched connection that waits calls its watcher so often."""
+KEEPALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPALIVE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
+"""TCP's probes keep an idle connection in the table of a NAT. Times are in seconds; macOS has the second name for the first."""
 
 
 class Connection:
@@ -43,8 +48,11 @@ class Connection:
         self._login = access.login
         self._socket = connected or socket.create_connection((host, port), seconds)
         if connected is None:
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.has_timed_out = False
+            _set_options(self._socket)
+        self._seconds = self._socket.gettimeout() or seconds
+        self._watcher: Callable[[float], None] | None = None
+        self._watched_s = 0.0
+        self._due_s = 0.0  # the broker has no reason to hold back the last response after this time
         self.is_closed = False
         self.keeps_order = True
         self.in_flight = 0
@@ -69,6 +77,24 @@ class Connection:
                 offer = f"{self.address} accepts {', '.join(error.offered)}"
                 raise RefusedError(f"login with {login.mechanism}", error.code, offer, Cause.MECHANISM) from None
             raise RefusedError(f"login of user {login.user}" if login.user else "login with a token", error.code, error.message) from None
+
+    def set_watcher(self, watcher: Callable[[float], None] | None) -> None:
+        """Call `watcher` every `WATCH_S` while a response is late, with the seconds since it was due. An error that it raises ends the wait."""
+        self._watcher = watcher
+        if self._socket.gettimeout() != min(WATCH_S, self._seconds):
+            self._socket.settimeout(min(WATCH_S, self._seconds))
+
+    def watch(self) -> None:
+        """Call the watcher if its time has come. A caller that waits with `select` does so at least every `WATCH_S`."""
+        now_s = monotonic()
+        if self._watcher is not None and now_s >= max(self._due_s, self._watched_s + WATCH_S / 2):
+            self._watched_s = now_s
+            self._watcher(now_s - self._due_s)
+
+    @property
+    def idle_s(self) -> float:
+        """The time since the last response."""
+        return monotonic() - self._used_s
 
     def fileno(self) -> int:
         """For `select`: readable when a response arrives."""
@@ -95,8 +121,12 @@ class Connection:
     def versions(self) -> dict[int, tuple[int, int]]:
         """First and last version of each API of the broker."""
         if not self._session.versions:
-            self.send(ApiVersionsRequest(), ApiVersionsResponse, 0)
+            self.greet()
         return self._session.versions
+
+    def greet(self) -> None:
+        """Send the cheapest request, and wait for its response."""
+        self.send(ApiVersionsRequest(), ApiVersionsResponse, 0)
 
     def version(self, request: Message, last: int = 32767) -> int:
         """The newest version of a request that both sides know, at most `last`. Raises UnsupportedApiError if there is none."""
@@ -114,6 +144,14 @@ class Connection:
         answer = self._ask_for_any_order()  # only Chronik confirms it, and a single request has no order
         return answer.finalized_features_epoch if answer.any_order else None
 
+    def wall_time_ms(self) -> int | None:
+        """Return the time of the broker's clock. Only Chronik reports it, from 0.8.0 on; others give None."""
+        request = ApiVersionsRequest(client_software_name=CLIENT_ID, client_software_version="unknown", include_time=True)
+        if self.version(request) < 3:
+            return None
+        time_ms = self.send(request, ApiVersionsResponse, 3).time_ms
+        return None if time_ms < 0 else time_ms
+
     def _ask_for_any_order(self) -> ApiVersionsResponse:
         request = ApiVersionsRequest(client_software_name=CLIENT_ID, client_software_version="unknown", any_order=True)
         return self.send(request, ApiVersionsResponse, 3)
@@ -128,7 +166,9 @@ class Connection:
         try:
             if self._login is not None and self.renews_login and not self.in_flight:
                 self._log_in(self._login)
-            self._throttled_s = self._session.throttled_s(monotonic())
+            now_s = monotonic()
+            self._throttled_s = self._session.throttled_s(now_s)
+            self._due_s = now_s + self._throttled_s + getattr(request, "max_wait_ms", 0) / 1000
             self.in_flight += 1
             self._transmit(self._session.encode(request, version))
         except BaseException:
@@ -164,7 +204,7 @@ class Connection:
         """Whether it is open and idle. A broker closes idle connections, and a request on one of those would have an unknown result."""
         if self.is_closed or self.in_flight:
             return False
-        if monotonic() - self._used_s > TRUSTED_S:
+        if self.idle_s > TRUSTED_S:
             with selectors.DefaultSelector() as selector:
                 selector.register(self, selectors.EVENT_READ)
                 has_ended = bool(selector.select(0))
@@ -173,10 +213,9 @@ class Connection:
         return not self.is_closed
 
     def _transmit(self, frame: bytes) -> None:
-        try:
-            self._socket.sendall(frame)
-        except OSError as error:
-            raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
+        rest = memoryview(frame)
+        while rest:
+            rest = rest[self._transfer(self._socket.send, rest) :]
 
     def _receive_frame(self) -> bytes:
         size = int.from_bytes(self._receive(4), "big")
@@ -197,18 +236,27 @@ class Connection:
         data = bytearray(size)
         view, filled = memoryview(data), 0
         while filled < size:
-            try:
-                count = self._socket.recv_into(view[filled:])
-            except TimeoutError as error:
-                self.has_timed_out = True
-                why = f"; a quota delays this client by {self._throttled_s:.1f} s" if self._throttled_s else ""
-                raise UnansweredError(f"{self.address} did not respond in {self._socket.gettimeout():g} s{why}") from error
-            except OSError as error:
-                raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
+            count = self._transfer(self._socket.recv_into, view[filled:])
             if not count:
                 raise UnansweredError(f"{self.address} closed the connection without a response", Cause.CLOSED_BY_BROKER)
             filled += count
         return bytes(data)
+
+    def _transfer(self, move: Callable[[memoryview], int], view: memoryview) -> int:
+        """Send or receive some bytes, and return their number. It adds up the socket's timeouts, so a pause of this process does not count."""
+        waited_s = 0.0
+        while True:
+            try:
+                return move(view)
+            except OSError as error:
+                is_own_timeout = isinstance(error, TimeoutError) and error.errno is None
+                if not is_own_timeout:
+                    raise UnansweredError(f"the connection to {self.address} broke: {error}") from error
+                waited_s += self._socket.gettimeout() or self._seconds
+                if waited_s >= self._seconds:
+                    why = f"; a quota delays this client by {self._throttled_s:.1f} s" if self._throttled_s else ""
+                    raise UnansweredError(f"{self.address} did not respond in {self._seconds:g} s{why}") from error
+            self.watch()
 
     def close(self) -> None:
         self.is_closed = True
@@ -219,3 +267,11 @@ class Connection:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _set_options(end: socket.socket) -> None:
+    end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    end.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in KEEPALIVE.items():
+        with suppress(AttributeError, OSError):  # each system lacks some
+            end.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 
+from chronik._kafka.client.connection.doubts import doubts
+from chronik._kafka.client.connection.inquiries import Inquiries
 from chronik._kafka.client.connection.setup_cache import SetupCache
 from chronik._kafka.client.errors import Cause, RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
@@ -13,6 +16,8 @@ from chronik._kafka.protocol._generated.metadata import MetadataResponsePartitio
 
 AGE_S_MAX = 30.0
 """Added partitions are found after this time. A new leader is found at the first error."""
+DOUBTED_AGE_S_MAX = 0.5
+"""The same for a topic with a doubted leader, which returns no error."""
 
 Address = tuple[str, int]
 
@@ -74,7 +79,7 @@ class MetadataSnapshot:
 class MetadataCache:
     """The last metadata of one cluster, shared by a client and its copies.
 
-    It has no lock, so that native threads, greenlets and the child of a fork can all use it. Each change is one operation on a dictionary or set.
+    It has no lock, so that native threads, greenlets and the child of a fork can all use it. Each change is one operation on a dictionary.
     """
 
     def __init__(self) -> None:
@@ -83,8 +88,9 @@ class MetadataCache:
         """Those of the last response."""
         self.addresses: dict[int, Address] = {}
         """Of all brokers that a response has named. The leader of a cached topic may be missing in a later response."""
-        self.silent: set[Address] = set()
-        """Addresses that have timed out. They are tried last."""
+        self.clock_due_s = -inf
+        """When a producer next compares its clock with the cluster's."""
+        self.inquiries = Inquiries()
         self.setup = SetupCache()
         self._topics: dict[str, TopicMetadata] = {}
         self._pruned_s = 0.0
@@ -92,7 +98,15 @@ class MetadataCache:
     def topic(self, name: str, now_s: float) -> TopicMetadata | None:
         """None unless the topic has existed a short while ago."""
         found = self._topics.get(name)
-        return found if found is not None and now_s - found.read_s < AGE_S_MAX else None
+        if found is None:
+            return None
+        age_s = now_s - found.read_s
+        if doubts and age_s >= DOUBTED_AGE_S_MAX and self._has_doubted_leader(found):
+            return None
+        return found if age_s < AGE_S_MAX else None
+
+    def _has_doubted_leader(self, topic: TopicMetadata) -> bool:
+        return any(node in self.addresses and self.addresses[node] in doubts for node in set(topic.leaders.values()))
 
     def set_brokers(self, cluster_id: str | None, brokers: Mapping[int, Address]) -> None:
         self.cluster_id = cluster_id

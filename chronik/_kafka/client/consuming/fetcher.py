@@ -5,10 +5,12 @@ from __future__ import annotations
 import selectors
 from collections import Counter
 from collections.abc import Mapping
+from math import ceil
 from typing import Self
 
 from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.connection import WATCH_S
 from chronik._kafka.client.consuming.fetch import Fetch, FetchOptions, FetchPosition
 from chronik._kafka.client.errors import TopicReplacedError, check_leader
 from chronik._kafka.client.partitions import TopicPartition
@@ -83,7 +85,7 @@ class Fetcher:
             first = self._turns[node] % len(led[node])  # the first partitions may fill the response, so they take turns
             self._turns[node] += 1
             positions = {tp: FetchPosition(self._topic_ids[tp[0]], offsets[tp]) for tp in led[node][first:] + led[node][:first]}
-            self._in_flight[node] = Fetch(self._client.broker(node), positions, self._options)
+            self._in_flight[node] = Fetch(self._client.broker(node, positions), positions, self._options)
 
     def _wait(self) -> list[int]:
         """The nodes whose responses have arrived. After the timeout it returns all, and `finish` reports the silence."""
@@ -92,7 +94,13 @@ class Fetcher:
         with selectors.DefaultSelector() as selector:
             for node, fetch in self._in_flight.items():
                 selector.register(fetch.connection, selectors.EVENT_READ, node)
-            return [key.data for key, _ in selector.select(self._client.seconds)] or list(self._in_flight)
+            for _ in range(ceil(self._client.seconds / WATCH_S)):
+                arrived = [key.data for key, _ in selector.select(WATCH_S)]
+                for node in self._in_flight.keys() - arrived:
+                    self._in_flight[node].connection.watch()
+                if arrived:
+                    return arrived
+        return list(self._in_flight)
 
     def _finish(self, fetch: Fetch, offsets: Mapping[TopicPartition, int]) -> list[tuple[TopicPartition, PartitionData]]:
         """Leaves out the partitions that the caller has moved since the request."""

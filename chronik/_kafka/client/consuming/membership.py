@@ -8,6 +8,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from chronik._clock import monotonic
@@ -111,9 +112,9 @@ class Membership:
             while (status := self._next_turn()) is not None:
                 try:
                     if status.joining is not None:
-                        self._join(status.joining)
+                        self._client.attempt(partial(self._join, status.joining))
                     elif status.generation is not None:
-                        self._heartbeat(status)
+                        self._client.attempt(partial(self._heartbeat, status))
                     self._backoff.reset()
                 except Exception as error:  # noqa: BLE001 - the owner gets it
                     self._recover(status, error)

@@ -29,7 +29,7 @@ class Fetched(NamedTuple):
 
 def fetch_records(client: Client, node: int, positions: Mapping[TopicPartition, FetchPosition], options: FetchOptions) -> Fetched:
     """One attempt."""
-    result = Fetch(client.broker(node), positions, options).finish()
+    result = Fetch(client.broker(node, positions), positions, options).finish()
     partitions: dict[TopicPartition, PartitionRecords | Exception] = {}
     left_bytes = MEMORY_BYTES
     for tp, found in result.partitions:

@@ -30,5 +30,5 @@ def produce(client: Client, node: int, batches: Mapping[TopicPartition, EncodedB
         partitions = [PartitionProduceData(index=number, records=batches[name, number].data) for number in numbers]
         request.topic_data.append(TopicProduceData(name=name, topic_id=batches[name, numbers[0]].topic_id, partition_data=partitions))
     names = {topic.topic_id: topic.name for topic in request.topic_data}
-    answer = client.broker(node).ask(request, ProduceResponse, last_version(names))
+    answer = client.broker(node, batches).ask(request, ProduceResponse, last_version(names))
     return {(topic.name or names[topic.topic_id], one.index): one for topic in answer.responses for one in topic.partition_responses}

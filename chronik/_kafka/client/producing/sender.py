@@ -14,12 +14,13 @@ from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.errors import Cause, ClientError, InvalidResponseError, LeaderRefusedError, RefusedError, refusal
+from chronik._kafka.client.producing.clocks import maybe_check_clock
 from chronik._kafka.client.producing.delivery import Delivery
 from chronik._kafka.client.producing.identity import Epochs
 from chronik._kafka.client.producing.options import ProducerOptions
 from chronik._kafka.client.producing.partition_queue import Batch, PartitionQueue, size_of
 from chronik._kafka.client.producing.request import EncodedBatch, produce
-from chronik._kafka.client.producing.topic_queue import TopicQueue
+from chronik._kafka.client.producing.topic_queue import DOUBT_S, TopicQueue
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.produce import PartitionProduceResponse
 from chronik._kafka.records.builder import build_batch
@@ -47,6 +48,7 @@ class Sender:
     Any thread may call the methods. The lock is reentrant, because the garbage collector may close a producer at any time.
 
     `_busy`: the topics that may have deliveries. `_workers`: by node id; None is the one for metadata.
+    `_asked_s`: when the present request of each leader's thread began.
     """
 
     def __init__(self, client: Client, codec: int, creates_topics: bool, is_idempotent: bool, options: ProducerOptions) -> None:
@@ -60,6 +62,7 @@ class Sender:
         self._topics: dict[str, TopicQueue] = {}
         self._busy: dict[str, TopicQueue] = {}
         self._workers: dict[int | None, _Worker] = {}
+        self._asked_s: dict[int, float] = {}
         self._is_closed = False
 
     def add(self, delivery: Delivery) -> None:
@@ -150,6 +153,7 @@ class Sender:
         while batches := self._wait_for_batches(node):
             outcomes = self._send(client, node, batches)
             with self._lock:
+                del self._asked_s[node]
                 self._conclude(node, batches, outcomes)
 
     def _wait_for_batches(self, node: int) -> dict[PartitionQueue, Batch]:
@@ -157,6 +161,7 @@ class Sender:
         with self._lock:
             batches = self._workers[node].has_work.wait_for(lambda: self._is_closed or self._take(node), IDLE_S)
             if isinstance(batches, dict) and batches:
+                self._asked_s[node] = monotonic()
                 return batches
             del self._workers[node]
             return {}
@@ -259,11 +264,10 @@ class Sender:
 
     def _review(self, now_s: float) -> None:
         """End overdue deliveries, doubt silent leaders, and forget unused topics."""
-        cache = self._client.cache
+        late = {node for node, asked_s in self._asked_s.items() if now_s - asked_s > DOUBT_S}
         for name, topic in list(self._busy.items()):
             topic.give_up_overdue(now_s)
-            silent = topic.doubt_leaders(now_s)
-            cache.silent.update(cache.addresses[node] for node in silent)
+            topic.doubt_leaders(late)
             topic.plan_refresh(now_s)
             if topic.is_idle:
                 del self._busy[name]
@@ -276,6 +280,8 @@ class Sender:
             if found.keys() != set(names):
                 raise InvalidResponseError("a broker has described other topics than it was asked for")
             has_usable_topic = any(not topic.error_code for topic in found.values())
+            if has_usable_topic:
+                maybe_check_clock(client)
             if has_usable_topic and self._epochs.upcoming is None:
                 self._epochs.begin(self._options.new_identity(client), client.cluster_id)
         except Exception as error:  # noqa: BLE001 - the callers get it

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from math import inf
 
 from chronik._kafka.client.connection.metadata import TopicMetadata, check_topic
@@ -86,13 +86,12 @@ class TopicQueue:
             self.refresh_at_s = min(self.refresh_at_s, now_s + QUICK_PAUSE_S)
         return self.refresh_at_s < planned_s
 
-    def doubt_leaders(self, now_s: float) -> set[int]:
-        """Returns the brokers that have had a batch for `DOUBT_S`. While there are any, it asks for metadata again and again."""
-        late = [queue.batch for queue in self._busy.values() if now_s - queue.sent_s > DOUBT_S]
-        silent = {batch.node for batch in late if batch is not None and batch.node is not None}
-        if silent:
+    def doubt_leaders(self, late: Collection[int]) -> None:
+        """Ask for metadata again and again while records wait for one of the `late` brokers, sent or not."""
+        leaders = {} if self._metadata is None else self._metadata.leaders
+        waiting = [(number, queue.batch) for number, queue in self._busy.items() if queue.chunks]
+        if any(leaders.get(number) in late or (batch is not None and batch.node in late) for number, batch in waiting):
             self.refresh_at_s = min(self.refresh_at_s, self._refreshed_s + DOUBT_S / 2)
-        return silent
 
     def is_replaced_by(self, found: TopicMetadata | Exception) -> bool:
         if self._metadata is None or isinstance(found, Exception) or found.error_code:

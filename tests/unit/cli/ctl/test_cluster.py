@@ -213,15 +213,8 @@ def test_the_next_node_is_asked_if_one_is_down(node: Node) -> None:
     assert caught.value.code == Exit.UNREACHABLE
 
 
-def test_a_node_that_hangs_is_left_out(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_hangs_is_left_out(node: Node) -> None:
     """It accepts connections, because the system does that for a stopped process. A change must not wait there."""
-    exchange = Admin._exchange
-
-    def patient_with_the_good_node(admin, address, timeout_s, *request):
-        return exchange(admin, address, 60 if node.address.endswith(f":{address[1]}") else timeout_s, *request)
-
-    monkeypatch.setattr(Admin, "_exchange", patient_with_the_good_node)
-    monkeypatch.setattr("cli.ctl.admin.PATIENCE_S", 0.01)
     node.responses |= {"/health/live": [(200, {})], "/change": [(200, {"done": True})]}
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         admin = Admin(f"127.0.0.1:{hanging.getsockname()[1]},{node.address}", 30)
