@@ -3,12 +3,14 @@
 One prefork worker with two processes runs an empty task with `acks_late`. All brokers run at once, and take turns in each round.
 `rate`: tasks per second while several callers send as fast as they can. `backlog`: the same for a queue that was filled before.
 `start`: the median time from `delay()` to the start of the task, at 50 tasks a second. `--delayed` repeats that on Chronik behind delayed tasks.
+`--hung`: the time of a new process for its first task, while the first node of the URL is stopped with SIGSTOP.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
 import random
 import signal
 import subprocess
@@ -25,7 +27,7 @@ import psutil
 from benchmarks.processes import Children
 from benchmarks.systems.base import StartError, wait_until
 from benchmarks.tasks import app
-from benchmarks.tasks.brokers import BROKERS, Settings
+from benchmarks.tasks.brokers import BROKERS, FIRST_PID, Settings
 from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.consuming.reader import Reader
@@ -33,6 +35,7 @@ from chronik._kafka.client.producing.producer import Producer
 
 PATIENCE_S = 600.0
 LATENCY_TASKS, LATENCY_PAUSE_S = 200, 0.02
+HUNG_SENDS, FAILOVER_S = 5, 3.0
 QUEUE_TOPIC = "celery.celery"
 
 
@@ -83,6 +86,11 @@ class Bench:
         start_ms, slow_start_ms = self.latency_ms()
         return {"rate": rate, "backlog": len(starts) / (starts[-1] - starts[0]), "start ms": start_ms, "start p99 ms": slow_start_ms}
 
+    def first_send_s(self) -> float:
+        """Return the time that a new process takes for its first `delay()`, without its imports."""
+        done = subprocess.run([sys.executable, "-m", app.__name__], env=os.environ | self._variables, stdout=subprocess.PIPE, check=True)
+        return float(done.stdout)
+
     def worker_mb(self) -> float:
         return psutil.Process(self.worker.pid).memory_info().rss / 1e6
 
@@ -110,6 +118,22 @@ def measure_delayed(bench: Bench, count: int) -> None:
         print(f"{name}: {without:.1f}, and {behind:.1f} with {count:,} delayed tasks: ratio {behind / without:.2f} (target: at most 1.2)")
 
 
+def measure_hung(bench: Bench) -> None:
+    """The other nodes get `FAILOVER_S` to take over: no client can send before that."""
+    healthy_s = median(bench.first_send_s() for _ in range(HUNG_SENDS))
+    first = psutil.Process(bench.settings[FIRST_PID])
+    processes = [first, *first.children(recursive=True)]
+    try:
+        for process in processes:
+            process.suspend()
+        time.sleep(FAILOVER_S)
+        hung_s = [bench.first_send_s() for _ in range(HUNG_SENDS)]
+    finally:
+        for process in processes:
+            process.resume()
+    print(f"first send of a new process: {healthy_s:.2f} s; with the first node hung {median(hung_s):.2f} s, at most {max(hung_s):.2f} (target: 1 s)")
+
+
 def report(rounds: dict[str, list[dict[str, float]]]) -> None:
     own = rounds.get("chronik")
     for name, results in rounds.items():
@@ -130,7 +154,10 @@ def main() -> None:
     parser.add_argument("--tasks", type=int, default=2_000)
     parser.add_argument("--callers", type=int, default=4)
     parser.add_argument("--delayed", type=int, default=0, help="number of delayed tasks, such as 1000000")
+    parser.add_argument("--hung", action="store_true", help="also measure new senders while Chronik's first node hangs")
     options = parser.parse_args()
+    if options.hung and (options.nodes == 1 or "chronik" not in options.brokers):
+        parser.error("--hung needs Chronik with three nodes")
     if "redis" in options.brokers and find_spec("redis") is None:
         parser.error("Celery needs the library redis for that broker: run `pip install redis`, or leave it out of --brokers")
     children = Children()
@@ -151,6 +178,8 @@ def main() -> None:
             report(rounds)
         if options.delayed:
             measure_delayed(benches["chronik"], options.delayed)
+        if options.hung:
+            measure_hung(benches["chronik"])
 
 
 if __name__ == "__main__":

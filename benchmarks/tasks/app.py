@@ -1,4 +1,7 @@
-"""The Celery application of the benchmark. As a program, it is a caller: `python -m benchmarks.tasks.app COUNT PAUSE_S`."""
+"""The Celery application of the benchmark. As a program, it is a caller: `python -m benchmarks.tasks.app COUNT PAUSE_S`.
+
+Without arguments, it sends one task and prints the seconds that this took.
+"""
 
 from __future__ import annotations
 
@@ -38,5 +41,14 @@ def call(count: int, pause_s: float) -> None:
             time.sleep(pause_s)
 
 
+def time_first_send() -> None:
+    began_s = time.perf_counter()
+    task.delay(0.0)
+    print(time.perf_counter() - began_s)
+
+
 if __name__ == "__main__":
-    call(int(sys.argv[1]), float(sys.argv[2]))
+    if sys.argv[1:]:
+        call(int(sys.argv[1]), float(sys.argv[2]))
+    else:
+        time_first_send()

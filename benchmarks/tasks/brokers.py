@@ -17,6 +17,8 @@ from benchmarks.systems.base import StartError, wait_until
 from benchmarks.systems.chronik import Chronik
 
 START_S = 240.0
+FIRST_PID = "bench_first_pid"
+"""The key of the process id of Chronik's first node among the settings. Celery ignores it."""
 
 Settings = dict[str, Any]
 """Those with which Celery uses a broker."""
@@ -41,7 +43,7 @@ def chronik(children: Children, folder: Path, nodes: int) -> Iterator[Settings]:
     try:
         system.start(folder)
         url = ";".join(f"chronik://{server}" for server in system.bootstrap.split(","))
-        yield {"broker_url": url}
+        yield {"broker_url": url, FIRST_PID: min(system.pids().items())[1]}
     finally:
         system.stop()
 
