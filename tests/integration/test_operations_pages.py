@@ -189,5 +189,7 @@ def test_rules_and_dashboard_name_existing_metrics(runner: Runner) -> None:
 def test_all_pages_with_commands_are_run() -> None:
     assert {path.stem for path in FOLDER.glob("*.md") if "```console" in path.read_text()} == {
         *PAGES,
-        "undo-a-mistake",
-    }  # test_undo_page.py runs that
+        "undo-a-mistake",  # test_undo_page.py
+        "membership",  # test_membership_page.py
+        *("backup", "restore", "move-to-another-cluster"),  # test_backup_pages.py
+    }
