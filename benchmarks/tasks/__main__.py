@@ -1,6 +1,7 @@
 """Celery on Chronik, on RabbitMQ's quorum queues, and on Redis with `appendfsync always`: `python -m benchmarks.tasks`.
 
-One prefork worker with two processes runs an empty task with `acks_late`. All brokers run at once, and take turns in each round.
+One prefork worker with two processes runs an empty task with `acks_late`, or with `--early` without.
+All brokers run at once, and take turns in each round.
 `rate`: tasks per second while several callers send as fast as they can. `backlog`: the same for a queue that was filled before.
 `start`: the median time from `delay()` to the start of the task, at 50 tasks a second. `--delayed` repeats that on Chronik behind delayed tasks.
 `--hung`: the time of a new process for its first task, while the first node of the URL is stopped with SIGSTOP.
@@ -155,6 +156,7 @@ def main() -> None:
     parser.add_argument("--callers", type=int, default=4)
     parser.add_argument("--delayed", type=int, default=0, help="number of delayed tasks, such as 1000000")
     parser.add_argument("--hung", action="store_true", help="also measure new senders while Chronik's first node hangs")
+    parser.add_argument("--early", action="store_true", help="acknowledge tasks as Celery does by default, without acks_late")
     options = parser.parse_args()
     if options.hung and (options.nodes == 1 or "chronik" not in options.brokers):
         parser.error("--hung needs Chronik with three nodes")
@@ -166,7 +168,8 @@ def main() -> None:
         benches: dict[str, Bench] = {}
         for name in options.brokers:
             folder = Path(directory, name)
-            benches[name] = Bench(children, stack.enter_context(BROKERS[name](children, folder, options.nodes)), folder)
+            settings = stack.enter_context(BROKERS[name](children, folder, options.nodes))
+            benches[name] = Bench(children, settings | {"task_acks_late": not options.early}, folder)
             stack.callback(children.kill, benches[name].worker)
             benches[name].run(options.callers, options.tasks // 2)
         rounds: dict[str, list[dict[str, float]]] = {name: [] for name in benches}

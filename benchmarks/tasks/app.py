@@ -27,7 +27,7 @@ def stamp(sent_s: float) -> None:
 
 
 app = Celery("bench")
-app.conf.update(json.loads(os.environ.get(SETTINGS, "{}")), task_acks_late=True, task_ignore_result=True)
+app.conf.update({"task_acks_late": True, "task_ignore_result": True} | json.loads(os.environ.get(SETTINGS, "{}")))
 task = app.task(name="stamp")(stamp)
 
 

@@ -64,7 +64,7 @@ def handle(services: Services, request: Request, body: ShareFetchRequest, reply:
     sessions.update(session, named, [partition_id_of(topic.topic_id, index) for topic in body.forgotten_topics_data for index in topic.partitions])
     session.prefetches = body.share_acquire_mode == PREFETCH
     counts_calls = body.counts_calls and session.prefetches and services.broker.shares.context.settings(group).stores_endings
-    session.calls = CallRules(counts_calls, body.call_timeout_ms)
+    session.calls = CallRules(counts_calls, body.call_timeout_ms, body.reports_calls)
     share = ShareRequest(services, request, session)
     if counts_calls:  # its locks can outlast its silence, but must not outlast its machine
         request.connection.close_if_unreachable(share.lock_ms)
@@ -277,6 +277,7 @@ class _PendingFetch:
             result.records = delivery.records()
             result.is_urgent = delivery.is_urgent and self._demand.prefetches
             result.is_quiet = delivery.is_quiet and self._demand.prefetches
+            result.takes_starts = delivery.takes_starts
             result.acquired_records = [
                 AcquiredRecords(first_offset=first, last_offset=stop - 1, delivery_count=count, ending=ending)
                 for first, stop, count, ending in delivery.acquired

@@ -146,7 +146,10 @@ async def fitted(positions: Mapping[Place, PackedProgress], ends: Mapping[Place,
 def _fitted(packed: PackedProgress, end: int, last: bool) -> CopiedPosition:
     progress = unread_from(packed.unpack(), end)
     for run in () if last else list(progress.runs.dead_runs()):  # the source writes their letters; if it is lost first, they get another attempt
-        progress.runs.put(msgspec.structs.replace(run, cause=0))
+        if run.is_started:
+            progress.runs.discard(run.first)  # it must not run twice
+        else:
+            progress.runs.put(msgspec.structs.replace(run, cause=0))
     copied = progress.pack()
     digest = int.from_bytes(blake2b(msgspec.msgpack.encode(copied), digest_size=8).digest())
     return CopiedPosition(copied, progress.start_offset, progress.runs.records + end - progress.end_offset, digest)

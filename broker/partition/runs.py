@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from chronik._jobs.queries import JobState
+from chronik._kafka.sharing import Ending
 
 NEVER = (1 << 63) - 1
 """This is higher than any offset or time. A page holds it as the time of a run with a cause."""
@@ -40,6 +41,11 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def has_failed(self) -> bool:
         return bool(self.deliveries or self.failure or self.cause)
+
+    @property
+    def is_started(self) -> bool:
+        """A member has given `Verdict.START`. The run is stored as if that member had crashed at the last attempt, so no leader delivers it."""
+        return self.cause > 0 and self.ending == Ending.CRASHED
 
     @property
     def was_delivered(self) -> bool:

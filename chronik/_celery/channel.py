@@ -22,6 +22,7 @@ from chronik._celery.queues import PRIORITIES, Owner, QueueMethods
 from chronik._celery.reasons import failure_of
 from chronik._celery.routing import FANOUT, TOPIC, Binding, is_implied
 from chronik._celery.settings import warn_once
+from chronik._celery.started_tasks import StartedTasks
 from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import SUSPECT_DELIVERY, Job
 from chronik._kafka.records.reader import Record
@@ -89,6 +90,8 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         self._messages: dict[Job, Message] = {}
         """It has the unsettled messages of shared queues."""
         self._consumer: ShareConsumer | None = None
+        self.started: StartedTasks | None = None
+        """Only the channel of Celery's worker has such tasks."""
         self._provisioner: Provisioner | None = None
         self._getters: dict[str, ShareConsumer] = {}
 
@@ -110,8 +113,12 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             self.basic_cancel(tag)
         if self.on_last_delivery is not None:
             self._settle_all(None)
+        if self.started is not None:
+            self.started.end_all()
         for consumer in filter(None, (self._consumer, *self._getters.values())):
             link.close_consumer(consumer)
+        if self.started is not None:
+            self.started.close()
         self.reset()
         self.transport.close_channel(self)
         self.connection = None
@@ -214,8 +221,9 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
                     self._provisioner.read_limit(publisher.client)
             self._consumer = self.link.open_consumer(self._provisioner)
             if counts_calls:
-                self._consumer.count_calls(SUSPECT_DELIVERY, 0)
+                self._consumer.count_calls(SUSPECT_DELIVERY, 0, are_reported=True)
                 self._consumer.report_losses()
+                self.started = StartedTasks(self._consumer, self.link.settings)
             self._limit()
         self._consumer.subscribe(self._by_topic)
 
@@ -243,7 +251,9 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
         """A cancelled task that was only fetched ahead goes to the worker, too, which then revokes it."""
         message = self._messages.get(job)
         subscription = self._by_topic.get(job.source.topic)
-        if message is not None and message.drop is not None:
+        if job.is_started and self.started is not None:
+            self.started.notice_refusal(job)
+        elif message is not None and message.drop is not None:
             message.drop()
         elif message is None and job.is_cancelled and job.verdict.keeps_lock and subscription is not None and not subscription.no_ack:
             subscription.callback(self._from_job(consumer, job, subscription.queue, no_ack=False))
@@ -346,6 +356,24 @@ class Channel(QueueMethods, StdChannel):  # type: ignore[misc]
             headers=found.headers,
             channel=self,
         )
+
+    def start(self, message: Message, end_at_close: Callable[[], None]) -> StartedTasks | None:
+        """Take the place of the early acknowledgement, which then has no effect. Returns who ends the task, or None if the broker cannot keep it."""
+        job = message.job
+        started = self.started
+        if started is None or job is None or not job.may_start or job.is_lost:
+            return None
+        if self._unsettled.pop(message.delivery_tag, None) is None:
+            return None
+        self._messages.pop(job, None)
+        started.add(job, end_at_close)
+        return started
+
+    def give_back(self, message: Message) -> None:
+        """Return a task that has not begun, at no cost to its attempts."""
+        settle = self._unsettled.pop(message.delivery_tag, None)
+        if settle is not None:
+            settle(None)
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
         for tag in [one for one in self._unsettled if one <= delivery_tag] if multiple else [delivery_tag]:

@@ -2,6 +2,7 @@
 
 Celery looks at a task for the last time when it gives it to the pool, where it can still wait for long. So the pool checks again before the call.
 A cancelled task becomes REVOKED. Any other lost task is dropped without a result, which is left to its next worker.
+A task without `acks_late` is also given back while its leader cannot be reached, which could not learn of its start.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from chronik._kafka.client.sharing.holdings import Job
 NOT_BEGUN = "not begun"
 """The pool returns this in place of the result of a task that was dropped."""
 _MARKS = 4096
-_forked_marks = memoryview(mmap.mmap(-1, 8 * _MARKS)).cast("Q")
-"""It has the numbers of lost tasks. The processes of the pool share it, because the worker imports this module before it forks them."""
+_forked_marks = memoryview(mmap.mmap(-1, 2 * 8 * _MARKS)).cast("Q")
+"""The numbers of lost tasks, and then of those that have returned. The pool shares them, because the worker imports this before it forks."""
 _numbers = count(1)
 _lock = threading.RLock()
 
@@ -58,13 +59,26 @@ class Start:
 
     def may_wait(self) -> bool:
         """Return whether the task is still wanted. Otherwise it is dropped."""
+        if self._job is not None and self._job.is_unconfirmed:
+            self._maybe_give_back(self._job)
         if self._job is not None and self._job.is_lost:
             self()
         return self._stage is not _Stage.DROPPED
 
+    def _maybe_give_back(self, job: Job) -> None:
+        request = self._request()
+        if request is not None and job.may_start and not request.task.acks_late and not job.is_lost:
+            request.message.channel.give_back(request.message)
+            job.is_lost = True
+
     def send(self) -> bool:
         """Return whether the task may go to another process."""
         return self.may_wait() and self._advance(_Stage.WAITING, _Stage.SENT)
+
+    @property
+    def has_returned(self) -> bool:
+        """Whether it has returned in another process. A pool that is stopping can drop the result."""
+        return _marks(self._marks_path)[_MARKS + self.number % _MARKS] == self.number
 
     def notice_return(self) -> None:
         """The pool has returned `NOT_BEGUN`."""
@@ -96,7 +110,7 @@ class Start:
             return
         is_with_another = self._job is not None and self._job.is_lost and not self._job.is_cancelled
         if is_with_another:
-            log.info("%s[%s] is left to another worker, because its lock was lost", request.name, request.id)
+            log.info("%s[%s] is left to another worker, because its lock may be lost", request.name, request.id)
         else:
             _revoke(request)
         request.execute_using_pool = partial(_refuse, self._request)
@@ -144,7 +158,10 @@ def _marks(path: str | None) -> memoryview:
 
 
 def _run_unless_marked(path: str | None, number: int, target: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
-    return NOT_BEGUN if _marks(path)[number % _MARKS] == number else target(*arguments, **options)
+    marks = _marks(path)
+    result = NOT_BEGUN if marks[number % _MARKS] == number else target(*arguments, **options)
+    marks[_MARKS + number % _MARKS] = number
+    return result
 
 
 def _revoke(request: Any) -> None:

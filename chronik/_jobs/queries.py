@@ -168,6 +168,8 @@ class JobSpan(msgspec.Struct, frozen=True, omit_defaults=True):
     since_ms: int = 0
     is_unread: bool = False
     """The leader has not seen these records, so some may be delayed, and some offsets may have none."""
+    has_begun: bool | None = None
+    """False for running jobs that their member has only fetched. It is None unless the member reports its calls, as Celery's workers do."""
 
 
 class JobAnswer(msgspec.Struct, frozen=True):

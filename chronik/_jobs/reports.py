@@ -23,6 +23,7 @@ class JobFacts(RecordPlace):
     `exception`: the first line of the last failure. `traceback`: only in the answer about one job.
     `since_ms`: when its worker took it, or when it died. `blocked_by`: the offset of the job that holds its key.
     `attempts_max`: the limit of the workers that read its topic now, if it is known.
+    `has_begun`: false for a running job that its worker has only fetched. Only Celery's workers tell it.
     """
 
     state: State
@@ -35,6 +36,7 @@ class JobFacts(RecordPlace):
     blocked_by: int | None = None
     letter: RecordPlace | None = None
     attempts_max: int | None = None
+    has_begun: bool | None = None
 
 
 @dataclass(frozen=True)

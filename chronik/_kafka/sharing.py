@@ -29,6 +29,8 @@ FAILURES_MAX = 4095
 """A leader counts the failures of a record up to this number."""
 CANCELLED = "An operator has cancelled the job."
 """A leader refuses the renewal of a cancelled job with this message. It is part of the protocol."""
+WORKER_LOST = "WorkerLost"
+"""A leader names this exception if a job's member is gone. It is part of the protocol."""
 REASON_BYTES_MAX = 4096
 _OMISSION = b"\n[...]\n"
 
@@ -51,10 +53,17 @@ class Verdict(IntEnum):
     REJECT = 3
     RENEW = 4
     BEGIN = 100
+    START = 101
+    """Not in Kafka: RENEW, and the job must never be delivered again. It is given up if its member is lost (docs/adr/0158)."""
 
     @cached_property
     def keeps_lock(self) -> bool:
         return self >= Verdict.RENEW
+
+    @cached_property
+    def is_renewal(self) -> bool:
+        """Whether its request needs IsRenewAck, and so cannot fetch."""
+        return self in (Verdict.RENEW, Verdict.BEGIN)
 
 
 NO_TIMEOUT = -1
@@ -64,10 +73,12 @@ class CallRules(NamedTuple):
     """What a member says about its work. `are_counted`: it counts calls, not deliveries.
 
     `timeout_ms`: a call may take so long, also without a renewal. It is `NO_TIMEOUT` if a call may take any time, and 0 if the member does not say.
+    `are_reported`: its renewals say which calls have begun, so its other jobs are only fetched.
     """
 
     are_counted: bool = False
     timeout_ms: int = 0
+    are_reported: bool = False
 
 
 class Ending(IntEnum):

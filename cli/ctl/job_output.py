@@ -130,7 +130,7 @@ def _texts(row: JobRow, task: dict[str, Any] | None) -> dict[str, str]:
     value = f"{task['name']}{task['args']} {task['kwargs']}".removesuffix(" {}") if task else _text(record.value)
     return {
         "job": name_of(facts),
-        "state": facts.state,
+        "state": "fetched" if facts.has_begun is False else facts.state,
         "key": _text(record.key),
         "value": value,
         "attempt": f"{facts.attempt} of {facts.attempts_max}" if facts.attempts_max else str(facts.attempt or ""),

@@ -42,7 +42,7 @@ def jobs(
         list[str] | None,
         typer.Argument(metavar="[ACTION] [JOB]...", help="run-now, cancel, resend or discard; jobs, as in orders:0:17.", show_default=False),
     ] = None,
-    running: Annotated[bool, typer.Option("--running", help="Jobs that a worker holds.")] = False,
+    running: Annotated[bool, typer.Option("--running", help="Jobs that a worker holds. A task that Celery has not begun shows as fetched.")] = False,
     retrying: Annotated[bool, typer.Option("--retrying", help="Jobs that have failed, and get another attempt.")] = False,
     delayed: Annotated[bool, typer.Option("--delayed", help="Jobs that were sent for later.")] = False,
     waiting: Annotated[bool, typer.Option("--waiting", help="Jobs that wait for a worker, or for their key.")] = False,

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 ALONE = ("--without-mingle", "--without-gossip", "--heartbeat-interval", "1")
 POOLS = ["prefork", "threads", "solo", *(["gevent"] if find_spec("gevent") else [])]
 REJECT = "celery.exceptions.Reject"
+LOST_EARLY = "billiard.exceptions.WorkerLostError in bad.early"
 
 
 def shop_with_results(kafka, folder, **settings):
@@ -43,7 +44,7 @@ def test_failed_tasks_are_counted_by_name_and_exception_and_do_not_run_again(kaf
     with shop_with_results(kafka, tmp_path) as shop:
         failing = send_failing(shop, pool)
         shop.start("one", pool, "--concurrency", "2", *ALONE)
-        dead = Counter(exception for exception in failing.values() if exception.startswith(f"{REJECT} in bad.late"))
+        dead = Counter(exception for exception in failing.values() if exception.startswith((f"{REJECT} in bad.late", LOST_EARLY)))
         shop.wait(lambda: shop.counts("start").keys() >= failing.keys() and shop.summary().failed >= len(failing) - dead.total())
         shop.wait_until_done()
         shop.wait(lambda: shop.summary().states["dead"] == dead.total())
@@ -96,7 +97,7 @@ def test_a_task_that_fails_during_a_warm_shutdown_is_kept(kafka, tmp_path):
         kafka.configure_group(shop.group, {KEEPS_FAILED: "true"})
         shop.send("wait_and_fail", "last", str(tmp_path / "go"), task_id="last")
         shop.start("one", "prefork", "--concurrency", "1", *ALONE)
-        shop.wait(lambda: shop.counts("start") and not shop.jobs())
+        shop.wait(lambda: shop.begun() == {"last": True})
         shop.workers["one"].terminate()
         shop.wait(lambda: "Warm shutdown" in shop.log("one"))
         (tmp_path / "go").touch()

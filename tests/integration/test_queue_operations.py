@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests import forks
-from tests.integration.queue_operations import mutants
+from tests.integration.queue_operations import mutants, started
 from tests.integration.queue_operations.operator import OPERATIONS, SEEDS_PER_DEAL, operate, operations_of
 from tests.processes import ROOT
 
@@ -32,6 +32,12 @@ def test_the_first_seeds_have_each_operation_twice():
 @pytest.mark.parametrize("seed", chosen_seeds())
 def test_each_job_follows_the_table_of_operations(tmp_path, seed):
     operate(tmp_path, seed, operations_of(seed))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("operation", started.OPERATIONS)
+def test_a_started_task_follows_its_table(tmp_path, operation):
+    started.operate(tmp_path, operation)
 
 
 def test_every_mutant_replaces_something_that_exists():

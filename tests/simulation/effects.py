@@ -44,6 +44,7 @@ EFFECTS = {
         confirmed redelivered dead_letters ending_postponed ending_interrupted
     """,
     "letters": "resend discard copied_again",
+    "starts": "started kept_through_election member_crashed dead_letters",
     "limits": "rate_reached burst_spent killed_after_burst slow_job killed_under_slow_rate places_used passed replaced",
     "operators": "cancel cancel_running run_now paused",
     "order": """

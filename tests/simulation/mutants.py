@@ -23,7 +23,7 @@ from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
 from tests.simulation.pipelining.mutants import PIPELINING_MUTANTS
 from tests.simulation.queues.limit_mutants import LIMIT_MUTANTS
-from tests.simulation.queues.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS
+from tests.simulation.queues.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS, START_MUTANTS
 from tests.simulation.queues.thinning_mutants import THINNING_MUTANTS, TIERED_JOB_MUTANTS
 from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
 from tests.simulation.remote.restore_mutants import LATER_MUTANTS, REPLACEMENT_MUTANTS, RESTORE_MUTANTS
@@ -44,6 +44,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "order": ORDER_MUTANTS,
     "limits": LIMIT_MUTANTS,
     "letters": LETTER_MUTANTS,
+    "starts": START_MUTANTS,
     "operators": OPERATOR_MUTANTS,
     "mirrors": MIRROR_MUTANTS,
     "tiering": TIERING_MUTANTS,

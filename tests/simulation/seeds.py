@@ -20,6 +20,7 @@ SHORT_RUNS = {
     "order": (4, _FEW_EVENTS),
     "limits": (1, _FEW_EVENTS),
     "letters": (2, _FEW_EVENTS),
+    "starts": (2, _FEW_EVENTS),
     "operators": (3, _FEW_EVENTS),
     "mirrors": (1, {}),
     "restores": (0, {"scene": "short"}),

@@ -26,6 +26,7 @@ from tests.simulation.queues.letters import LetterCluster
 from tests.simulation.queues.limits import LimitedCluster
 from tests.simulation.queues.operators import OperatedCluster
 from tests.simulation.queues.order import OrderedCluster
+from tests.simulation.queues.starts import StartingCluster
 from tests.simulation.queues.thinning import ThinnedCluster, TieredJobs
 from tests.simulation.remote.backup import Backup
 from tests.simulation.remote.history import History
@@ -63,6 +64,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "order": OrderedCluster,
     "limits": LimitedCluster,
     "letters": LetterCluster,
+    "starts": StartingCluster,
     "operators": OperatedCluster,
     "mirrors": Mirroring,
     "tiering": Tiering,

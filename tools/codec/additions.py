@@ -158,15 +158,15 @@ def _notes(request: StructSchema, response: StructSchema) -> Roots:
     note = _own(_field("reason", "string")), _own(_field("delay_ms", "int64", default=-1), 1), _own(_field("is_postponed", "bool"), 2)
     is_late = _own(_field("is_late", "bool"), 3)
     leader_epoch = _own(_field("leader_epoch", "int32", default=-1), 4)
-    task = _own(_field("task", "string"), 5)
-    return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note, is_late, leader_epoch, task), response
+    call = _own(_field("task", "string"), 5), _own(_field("has_begun", "bool"), 6)
+    return _after(request, "topics.partitions.acknowledgement_batches.acknowledge_types", *note, is_late, leader_epoch, *call), response
 
 
 def _share_fetch(request: StructSchema, response: StructSchema) -> Roots:
     calls = _own(_field("counts_calls", "bool")), _own(_field("call_timeout_ms", "int64"), 1)
-    request = _after(request, "forgotten_topics_data", *calls, _own(_field("idle_wait_ms", "int32"), 2))
+    request = _after(request, "forgotten_topics_data", *calls, _own(_field("idle_wait_ms", "int32"), 2), _own(_field("reports_calls", "bool"), 3))
     response = _after(response, "responses.partitions.acquired_records.delivery_count", _own(_field("ending", "int8", default=-1)))
-    hints = _own(_field("is_urgent", "bool")), _own(_field("is_quiet", "bool"), 1)
+    hints = _own(_field("is_urgent", "bool")), _own(_field("is_quiet", "bool"), 1), _own(_field("takes_starts", "bool"), 2)
     return _notes(request, _after(response, "responses.partitions.acquired_records", *hints))
 
 

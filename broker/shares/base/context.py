@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
-from broker.metadata.levels import RELEASE_0_6, is_finalized
+from broker.metadata.levels import RELEASE_0_6, RELEASE_0_8, is_finalized
 from broker.partition.context import PartitionContext
 from broker.partition.partition import Partition
 from broker.settings.groups import GroupSettings
@@ -95,7 +95,7 @@ class ShareContext:
             self._parsed, self._parsed_from = {}, image
         if group not in self._parsed:
             own = GroupSettings(image.group_configs.get(group), self.broker_settings)
-            self._parsed[group] = ShareSettings.of(own, is_finalized(image, RELEASE_0_6))
+            self._parsed[group] = ShareSettings.of(own, is_finalized(image, RELEASE_0_6), is_finalized(image, RELEASE_0_8))
             if is_index(group):
                 self._parsed[group] = self._parsed[group]._replace(holds_retention=index_holds(group, image), stores_endings=True)
         return self._parsed[group]

@@ -31,9 +31,11 @@ class ShareSettings(NamedTuple):
     paused_topics: frozenset[str]
     keeps_failed: bool
     """A job that is accepted with a failure becomes a dead letter."""
+    takes_starts: bool = True
+    """The upgrade to 0.8.0 is finalized and locks can be renewed, so a member may give `Verdict.START`."""
 
     @staticmethod
-    def of(group: GroupSettings, stores_endings: bool = True) -> ShareSettings:
+    def of(group: GroupSettings, stores_endings: bool = True, stores_starts: bool = True) -> ShareSettings:
         return ShareSettings(
             lock_ms=group.number("share.record.lock.duration.ms"),
             locks_max=group.number("share.partition.max.record.locks"),
@@ -50,6 +52,7 @@ class ShareSettings(NamedTuple):
             stores_endings=stores_endings,
             paused_topics=frozenset(group.text(PAUSED_TOPICS).split(",")),
             keeps_failed=group.flag(KEEPS_FAILED),
+            takes_starts=stores_starts and group.flag("share.renew.acknowledge.enable"),
         )
 
     def pauses(self, topic: str) -> bool:

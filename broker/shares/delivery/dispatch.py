@@ -39,6 +39,7 @@ class Dispatch:
             queue.has_retried = self._ledger.runs[delivery.acquired[0].first].was_delivered
             delivery.is_urgent = queue.scheduler.is_urgent(self._demand.taken, len(delivery.acquired))
             delivery.is_quiet = self._is_quiet()
+            delivery.takes_starts = self._settings.takes_starts and self._demand.calls.are_reported
         if queue.lease is not None and cost < COST_PER_TURN:
             self._maybe_ask_for_tokens(queue.lease)
         if cost:
@@ -150,7 +151,7 @@ class Dispatch:
         demand, count = self._demand, stop - run.first
         counts_calls = demand.calls.are_counted
         now_ms = self._queue.context.clock.now_ms()
-        self._ledger.lock(demand.member, stop, now_ms + self._settings.lock_ms, demand.prefetches, counts_calls, now_ms)
+        self._ledger.lock(demand.member, stop, now_ms + self._settings.lock_ms, demand.prefetches, counts_calls, now_ms, demand.calls.are_reported)
         self._delivery.acquired.append(Acquired(run.first, stop, run.deliveries + 1, run.ending if counts_calls else _UNKNOWN_ENDING))
         demand.records = room - count
         demand.taken += count

@@ -47,7 +47,7 @@ class Acquired(NamedTuple):
 class Delivery:
     """Collects the records that one ShareFetch gets from one partition, in the order of their offsets."""
 
-    __slots__ = ("_batches", "_count", "_pieces", "_source", "acquired", "is_quiet", "is_urgent", "stop")
+    __slots__ = ("_batches", "_count", "_pieces", "_source", "acquired", "is_quiet", "is_urgent", "stop", "takes_starts")
 
     def __init__(self) -> None:
         self.acquired: list[Acquired] = []
@@ -55,6 +55,8 @@ class Delivery:
         """Other jobs wait for the verdicts on these."""
         self.is_quiet = False
         """No job waits for these verdicts, and none is likely to."""
+        self.takes_starts = False
+        """The member may give `Verdict.START` for these jobs."""
         self.stop = self._count = 0
         """This offset follows the last record."""
         self._batches: list[Buffer] = []

@@ -110,6 +110,8 @@ class Queue:
         self._reclaim_until_ms = 0
         self._tick_ms = 0
         self._timer: Slot | None = None
+        if self.ledger.recall_started(self.asked_ms):
+            self.arm_timer()
 
     def close(self) -> None:
         self.open = False
@@ -272,6 +274,8 @@ class Queue:
         now_ms, wall_ms = self.context.clock.now_ms(), self.context.wall_time_ms()
         if self.ledger.expire(self.settings(), now_ms, wall_ms):
             self.has_expired_locks = True
+            self.publish()
+        if self.ledger.give_up_orphans(now_ms, wall_ms):
             self.publish()
         self.looked_ms = wall_ms
         self.ledger.end_delays(wall_ms)

@@ -49,7 +49,7 @@ class QueueTable:
         partition = self._partitions.get(partition_id)
         writer = partition.shares.writer if partition is not None else None
         queue = writer.queues.get(group) if isinstance(writer, PartitionQueues) else None
-        if queue is not None and queue.ledger.abandon(member, queue.settings(), self._context.wall_time_ms()):
+        if queue is not None and queue.ledger.abandon(member, queue.settings(), self._context.clock.now_ms(), self._context.wall_time_ms()):
             queue.publish()
 
     def queues(self) -> Iterator[Queue]:

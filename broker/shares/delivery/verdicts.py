@@ -13,6 +13,9 @@ from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.sharing import CANCELLED, NO_DELAY, NO_LEADER_EPOCH, CallRules, Verdict, shortened
 
+_OF_STARTED_JOBS = (Verdict.START, Verdict.ACCEPT, Verdict.REJECT)
+"""Verdicts that take a started job back. Any other comes from a member that had only fetched it."""
+
 
 def check_same_records(queue: Queue, acknowledgements: Sequence[Acknowledgement]) -> None:
     """Raise KafkaError for a verdict on a job that a restore has taken away: a new job may have its offset."""
@@ -38,9 +41,12 @@ def reclaim(queue: Queue, member: str, acknowledgements: Sequence[Acknowledgemen
     reclaimed: list[Run] = []
     now_ms = context.clock.now_ms()
     for one in missing:
-        if calls.are_counted and one.verdict == Verdict.ACCEPT and not one.reason:
-            ledger.note_return(one.first, one.stop)
-        reclaimed += ledger.reclaim(member, one.first, one.stop, now_ms + settings.lock_ms, now_ms, context.wall_time_ms(), calls.are_counted)
+        if one.has_begun and one.verdict in _OF_STARTED_JOBS:
+            ledger.adopt(member, one.first, one.stop, now_ms + settings.lock_ms)
+        has_returned = one.verdict == Verdict.ACCEPT and not one.reason
+        if calls.are_counted and (has_returned or one.verdict == Verdict.START):
+            ledger.note_return(member, one.first, one.stop)
+        reclaimed += ledger.reclaim(member, one.first, one.stop, now_ms + settings.lock_ms, now_ms, context.wall_time_ms(), calls)
     queue.scheduler.notice_locks(reclaimed)
     queue.arm_timer()
 
@@ -55,6 +61,9 @@ def acknowledge(queue: Queue, member: str, acknowledgements: Sequence[Acknowledg
     if queue.is_overfull():
         acknowledgements = [one._replace(delay_ms=NO_DELAY) for one in acknowledgements]
     settings = queue.settings()
+    has_starts = any(one.verdict == Verdict.START for one in acknowledgements)
+    if has_starts and not settings.takes_starts:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "A job can be started only if the upgrade to 0.8.0 is finalized, and its group can renew locks.")
     verdicts: list[Acknowledgement] = []
     of_finished: list[Acknowledgement] = []
     for one in acknowledgements:
@@ -69,6 +78,8 @@ def acknowledge(queue: Queue, member: str, acknowledgements: Sequence[Acknowledg
         _maybe_report_late(queue, error)
         raise
     if only_renews:
+        if has_starts and queue.ledger.change_count:
+            queue.write()  # the member repeats START with each renewal, so the response need not wait
         done(ErrorCode.NONE)
         return
     _keep_reasons(queue, verdicts)

@@ -11,9 +11,12 @@ from heapq import merge
 from itertools import islice
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.run_table import Section
 from broker.partition.runs import Run
+from broker.shares.state.attempts import Lock
 from broker.shares.state.ledger import Ledger
 from chronik._jobs.queries import SPANS_MAX, JobQuery, JobSpan, JobState, Soonest, exception_of, is_named
 from chronik._kafka.sharing import Ending
@@ -117,11 +120,14 @@ class JobScan:
     def _covers(self, run: Run) -> bool:
         return self._query.first < run.stop and run.first < self.next_offset
 
-    def _span(self, run: Run, state: JobState, member: str = "", since_ms: int = 0) -> JobSpan:
+    def _span(self, run: Run, state: JobState) -> JobSpan:
         first = max(run.first, self._query.first)
         stop = min(run.stop, self.next_offset)
-        due_ms = 0 if member else run.due_ms
-        return JobSpan(first, stop, state, run.deliveries, due_ms, run.failure, member, since_ms)
+        return JobSpan(first, stop, state, run.deliveries, run.due_ms, run.failure)
+
+    def _locked_span(self, run: Run, member: str, lock: Lock) -> JobSpan:
+        since_ms = self._wall_ms - (self._now_ms - lock.since_ms)
+        return replace(self._span(run, JobState.RUNNING), due_ms=0, member=member, since_ms=since_ms, has_begun=lock.has_begun)
 
     def _spans_of(self, section: Section) -> Iterator[JobSpan]:
         if not self._has_matches(section):
@@ -139,7 +145,7 @@ class JobScan:
             for lock in locks:
                 run = ledger.runs[lock.first]
                 if self._covers(run):
-                    spans.append(self._span(run, JobState.RUNNING, member, self._wall_ms - (self._now_ms - lock.since_ms)))
+                    spans.append(self._locked_span(run, member, lock))
         return sorted((span for span in spans if self._wants(span.state, span.reason)), key=_FIRST)
 
     def _unread(self) -> tuple[int, int]:

@@ -16,6 +16,7 @@ EVENTS = {
     Verdict.REJECT: "rejected",
     Verdict.RENEW: "renewed",
     Verdict.BEGIN: "renewed",
+    Verdict.START: "renewed",
 }
 """The metrics use these labels for the verdicts."""
 _VERDICTS = {verdict.value: verdict for verdict in Verdict}
@@ -39,6 +40,8 @@ class Acknowledgement(NamedTuple):
     """The records that the member has were written in this epoch, or earlier."""
     task: str = ""
     """Name of the task that has run: with a `reason` it has failed, and otherwise succeeded. A member names only some of the successes."""
+    has_begun: bool = False
+    """The member has begun their calls."""
 
     @property
     def is_failure(self) -> bool:
@@ -58,6 +61,7 @@ class Batch(Protocol):
     is_late: bool
     leader_epoch: int
     task: str
+    has_begun: bool
 
 
 def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Acknowledgement]:
@@ -75,12 +79,11 @@ def read_acknowledgements(batches: Sequence[Batch], renewing: bool) -> list[Ackn
         if batch.is_late and (first != batch.last_offset or types != [Verdict.ACCEPT] or not batch.reason):
             raise KafkaError(ErrorCode.INVALID_REQUEST, "A late acknowledgement must accept one offset, and have a reason.")
         for kind, same in groupby(types):
-            if kind not in EVENTS or (kind >= Verdict.RENEW and not renewing):
+            if kind not in EVENTS or (_VERDICTS[kind].is_renewal and not renewing):
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"The acknowledge type {kind} is not allowed; use 0 to 3, or 4 with IsRenewAck.")
             stop = batch.last_offset + 1 if len(types) == 1 else first + len(list(same))
             verdict = _VERDICTS[kind]
-            found.append(
-                Acknowledgement(first, stop, verdict, batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late, batch.leader_epoch, batch.task)
-            )
+            note = batch.reason, batch.delay_ms, batch.is_postponed, batch.is_late, batch.leader_epoch, batch.task, batch.has_begun
+            found.append(Acknowledgement(first, stop, verdict, *note))
             first = stop
     return found

@@ -9,6 +9,8 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from broker.partition.runs import Run
 from broker.shares.base.settings import ShareSettings
 from broker.shares.state.acknowledgements import Acknowledgement
@@ -16,6 +18,8 @@ from chronik._kafka.sharing import FAILURES_MAX, NO_DELAY, NO_TIMEOUT, Ending, V
 
 UNTIMED_MS = 600_000
 """A call without a timeout keeps a lock that counts for so long without a renewal."""
+ORPHAN_MS = 15_000
+"""A started job whose lock is lost waits so long for its member, and is then given up."""
 
 
 class Cause(IntEnum):
@@ -38,6 +42,8 @@ class Lock(NamedTuple):
     """The member has got the jobs at this time."""
     is_done: bool = False
     """An earlier holder has accepted the jobs too late. They are finished when this lock ends, so that no successor overlaps its call."""
+    has_begun: bool | None = None
+    """Whether the calls have begun, or None if the member does not report that."""
 
 
 class LockOutcome(NamedTuple):
@@ -49,13 +55,13 @@ class LockOutcome(NamedTuple):
     ending: int = 0
 
 
-def new_lock(run: Run, until_ms: int, prefetches: bool, counts_calls: bool, now_ms: int) -> Lock:
+def new_lock(run: Run, until_ms: int, prefetches: bool, counts_calls: bool, now_ms: int, reports_calls: bool = False) -> Lock:
     """Return the lock of a delivery. If the member prefetches, its loss counts only after BEGIN.
 
     The exception is a first delivery to a member that does not count calls: only a higher delivery count can tell it to send BEGIN next time.
     """
     counts = not counts_calls and (not prefetches or run.deliveries == 0)
-    return Lock(run.first, until_ms, counts, counts_calls, now_ms)
+    return Lock(run.first, until_ms, counts, counts_calls, now_ms, has_begun=False if reports_calls else None)
 
 
 def renewed(lock: Lock, begins: bool, now_ms: int, lock_ms: int, call_timeout_ms: int) -> Lock:
@@ -68,7 +74,17 @@ def renewed(lock: Lock, begins: bool, now_ms: int, lock_ms: int, call_timeout_ms
     if counts and lock.counts_calls:
         call_ms = UNTIMED_MS if call_timeout_ms == NO_TIMEOUT else call_timeout_ms
         from_ms = max(now_ms, lock.since_ms + call_ms)
-    return Lock(lock.first, from_ms + lock_ms, counts, lock.counts_calls, lock.since_ms, lock.is_done)
+    return Lock(lock.first, from_ms + lock_ms, counts, lock.counts_calls, lock.since_ms, lock.is_done, lock.has_begun)
+
+
+def started(run: Run) -> Run:
+    """Return the stored form of jobs that must never be delivered again."""
+    return replace(run, cause=Cause.EXHAUSTED.value, ending=Ending.CRASHED.value)
+
+
+def after_orphanhood(run: Run) -> LockOutcome:
+    """Return the outcome for started jobs whose member has not come back."""
+    return LockOutcome(_one_more(run), cause=Cause.REJECTED.value)
 
 
 def after_verdict(run: Run, lock: Lock, answer: Acknowledgement, settings: ShareSettings) -> LockOutcome:

@@ -3,6 +3,8 @@
 Each run of offsets is in exactly one of five conditions: ready, locked, delayed, parked or dying. A parked run is due, but the scheduler has not
 made it ready yet. Locks are not replicated: for the next leader a locked run is due, and its current delivery does not count, as in Kafka.
 
+Only a started run is stored as such. It stays locked until it is finished or dying; without a member, it is an orphan (docs/adr/0158).
+
 `now_ms` is the monotonic clock, for locks. `wall_ms` is the wall clock, for delays.
 """
 
@@ -22,12 +24,24 @@ from broker.partition.runs import NEVER, Run
 from broker.partition.shares import Change, Progress
 from broker.shares.base.settings import ShareSettings
 from broker.shares.state.acknowledgements import EVENTS, Acknowledgement
-from broker.shares.state.attempts import Cause, Lock, LockOutcome, after_loss, after_verdict, new_lock, renewed
+from broker.shares.state.attempts import (
+    ORPHAN_MS,
+    UNTIMED_MS,
+    Cause,
+    Lock,
+    LockOutcome,
+    after_loss,
+    after_orphanhood,
+    after_verdict,
+    new_lock,
+    renewed,
+    started,
+)
 from broker.shares.state.failure_tally import FailureTally
 from broker.shares.state.letter_history import LetterHistory
 from chronik._jobs.queries import exception_of, headline_of
 from chronik._kafka.errors import ErrorCode, KafkaError
-from chronik._kafka.sharing import Verdict
+from chronik._kafka.sharing import WORKER_LOST, CallRules, Verdict
 
 RUNS_PER_STEP = 500
 """So many waiting runs become ready, or are forgotten, in one turn of the event loop."""
@@ -35,8 +49,11 @@ HEADLINES_MAX = 500
 """While so many jobs of a queue have failed, further ones store their exception without its message."""
 _LOSSES = {
     "expired": "LockExpired: its worker has neither finished it nor renewed its lock in time",
-    "abandoned": "WorkerLost: its worker has ended or lost its connection",
+    "abandoned": f"{WORKER_LOST}: its worker has ended or lost its connection",
 }
+_ORPHANED = f"{WORKER_LOST}: its worker died or was cut off while it ran"
+_NOBODY = ""
+"""The holder of the orphans' locks. No member has this id."""
 _FIRST = itemgetter(0)
 
 
@@ -166,7 +183,7 @@ class Ledger:
     def surplus_of_retries(self, member: str) -> int:
         """Return how many more retries than new jobs a member holds."""
         runs = (self.runs[lock.first] for lock in self.locks.get(member, ()))
-        return sum(run.stop - run.first if run.was_delivered else run.first - run.stop for run in runs)
+        return sum(run.stop - run.first if run.was_delivered else run.first - run.stop for run in runs if not run.is_started)
 
     def oldest_lock(self) -> Lock | None:
         return min(chain.from_iterable(self.locks.values()), key=attrgetter("since_ms"), default=None)
@@ -182,33 +199,44 @@ class Ledger:
         self._finish(self._pop_ready(stop))
         self.moves += 1
 
-    def lock(self, member: str, stop: int, until_ms: int, prefetched: bool = False, counts_calls: bool = False, now_ms: int = 0) -> None:
+    def lock(
+        self,
+        member: str,
+        stop: int,
+        until_ms: int,
+        prefetched: bool = False,
+        counts_calls: bool = False,
+        now_ms: int = 0,
+        reports_calls: bool = False,
+    ) -> None:
         """Lock the records of `next_ready` below `stop`."""
         first = self._pop_ready(stop)
         run = self.runs[first]
-        self._lock(member, run, new_lock(run, until_ms, prefetched, counts_calls, now_ms))
+        self._lock(member, run, new_lock(run, until_ms, prefetched, counts_calls, now_ms, reports_calls))
         self._counts["delivered"] += stop - first
 
     def _lock(self, member: str, run: Run, lock: Lock) -> None:
         insort(self.locks.setdefault(member, []), lock)
         self.locked_records += run.stop - run.first
 
-    def reclaim(self, member: str, first: int, stop: int, until_ms: int, now_ms: int, wall_ms: int, counts_calls: bool) -> list[Run]:
+    def reclaim(self, member: str, first: int, stop: int, until_ms: int, now_ms: int, wall_ms: int, calls: CallRules) -> list[Run]:
         """Lock and return the ready or due jobs from `first` to before `stop`, for a member that has them from an earlier delivery."""
         for run in self.waiting.between(first, stop):
             if not run.cause and run.due_ms <= wall_ms:
                 self.wake(run, range(max(run.first, first), min(run.stop, stop)))
         runs = self._take_ready(first, stop)
         for run in runs:
-            self._lock(member, run, new_lock(run, until_ms, prefetches=True, counts_calls=counts_calls, now_ms=now_ms))
+            self._lock(
+                member, run, new_lock(run, until_ms, prefetches=True, counts_calls=calls.are_counted, now_ms=now_ms, reports_calls=calls.are_reported)
+            )
         return runs
 
-    def note_return(self, first: int, stop: int) -> None:
-        """Keep these jobs from a further delivery, because a call has returned after its lock was lost. `reclaim` must follow."""
+    def note_return(self, member: str, first: int, stop: int) -> None:
+        """Keep these jobs from a further delivery, because `member` has finished or started them after its lock was lost. `reclaim` must follow."""
         for run in self.waiting.between(first, stop):
             if not run.cause and run.was_delivered:
                 self.wake(run, range(max(run.first, first), min(run.stop, stop)))
-        for locks in self.locks.values():
+        for locks in [locks for holder, locks in self.locks.items() if holder != member]:
             for place in range(self._cut(locks, first), self._cut(locks, stop)):
                 if self.runs[locks[place].first].was_delivered:
                     locks[place] = locks[place]._replace(is_done=True)
@@ -248,6 +276,10 @@ class Ledger:
             if verdict.keeps_lock:
                 begins = verdict == Verdict.BEGIN
                 locks[span] = [renewed(lock, begins, now_ms, settings.lock_ms, call_timeout_ms) for lock in locks[span]]
+                if answer.has_begun:
+                    locks[span] = [lock._replace(has_begun=True) for lock in locks[span]]
+                if verdict == Verdict.START:
+                    locks[span] = [self._start(lock) for lock in locks[span]]
             else:
                 is_finished = verdict in (Verdict.ACCEPT, Verdict.GAP)
                 reason = answer.reason if settings.stores_endings else ""
@@ -324,29 +356,71 @@ class Ledger:
         headline = headline_of(reason)
         return headline if self.waiting.failed < HEADLINES_MAX else exception_of(headline)
 
-    def abandon(self, member: str, settings: ShareSettings, wall_ms: int) -> bool:
+    def abandon(self, member: str, settings: ShareSettings, now_ms: int, wall_ms: int) -> bool:
         """End the locks of a member that is gone, and return whether it held any. `after_loss` decides which count as attempts."""
         locks = self.locks.pop(member, [])
-        self._take_back(locks, "abandoned", settings, wall_ms)
+        self._take_back(locks, "abandoned", settings, now_ms, wall_ms)
         return bool(locks)
 
     def expire(self, settings: ShareSettings, now_ms: int, wall_ms: int) -> bool:
         """End the locks whose time is over, and return whether there were any."""
-        expired: list[Lock] = []
-        for member, locks in list(self.locks.items()):
-            expired += [lock for lock in locks if lock.until_ms <= now_ms]
-            locks[:] = [lock for lock in locks if lock.until_ms > now_ms]
-            if not locks:
-                del self.locks[member]
-        self._take_back(expired, "expired", settings, wall_ms)
+        expired = [lock for member in list(self.locks) if member != _NOBODY for lock in self._take_expired(member, now_ms)]
+        self._take_back(expired, "expired", settings, now_ms, wall_ms)
         return bool(expired)
 
-    def _take_back(self, locks: list[Lock], event: str, settings: ShareSettings, wall_ms: int) -> None:
+    def _take_expired(self, member: str, now_ms: int) -> list[Lock]:
+        locks = self.locks[member]
+        expired = [lock for lock in locks if lock.until_ms <= now_ms]
+        locks[:] = [lock for lock in locks if lock.until_ms > now_ms]
+        if not locks:
+            del self.locks[member]
+        return expired
+
+    def _take_back(self, locks: list[Lock], event: str, settings: ShareSettings, now_ms: int, wall_ms: int) -> None:
         for lock in locks:
             run = self.runs[lock.first]
+            if run.is_started:
+                insort(self.locks.setdefault(_NOBODY, []), lock._replace(until_ms=now_ms + ORPHAN_MS))
+                continue
             self._counts[event] += run.stop - run.first
             reason = _LOSSES[event] if lock.counts and settings.stores_endings else ""
             self._unlock(lock, after_loss(run, lock, settings), wall_ms, reason)
+
+    # Started jobs
+
+    def _start(self, lock: Lock) -> Lock:
+        """Store the jobs of a renewed lock as started. The lock outlasts a long silence, because a call that holds the GIL cannot renew."""
+        run = self.runs[lock.first]
+        if not run.is_started:
+            self._store(started(run))
+        return lock._replace(until_ms=lock.until_ms + UNTIMED_MS, has_begun=True)
+
+    def recall_started(self, now_ms: int) -> bool:
+        """Make orphans of the started jobs in the stored state, and return whether there were any."""
+        for run in [run for run in self.waiting.dead_runs() if run.is_started]:
+            self.waiting.discard(run.first)
+            self.runs[run.first] = run
+            self._lock(_NOBODY, run, Lock(run.first, now_ms + ORPHAN_MS, counts=False, counts_calls=True, since_ms=now_ms, has_begun=True))
+        return _NOBODY in self.locks
+
+    def adopt(self, member: str, first: int, stop: int, until_ms: int) -> None:
+        """Give the orphans from `first` to before `stop` back to the member that has started them."""
+        orphans = self.locks.get(_NOBODY, [])
+        span = slice(self._cut(orphans, first), self._cut(orphans, stop))
+        for lock in orphans[span]:
+            insort(self.locks.setdefault(member, []), lock._replace(until_ms=until_ms))
+        del orphans[span]
+        if not orphans:
+            self.locks.pop(_NOBODY, None)
+
+    def give_up_orphans(self, now_ms: int, wall_ms: int) -> bool:
+        """Make the orphans dying whose time is over, and return whether there were any."""
+        expired = self._take_expired(_NOBODY, now_ms) if _NOBODY in self.locks else []
+        for lock in expired:
+            run = self.runs[lock.first]
+            self._counts["abandoned"] += run.stop - run.first
+            self._unlock(lock, after_orphanhood(run), wall_ms, _ORPHANED)
+        return bool(expired)
 
     # Waiting records
 

@@ -269,6 +269,7 @@ class JobListing:
             due_ms=span.due_ms or None,
             worker=self._workers.get(span.member, span.member) if span.member else None,
             blocked_by=job.blocked_by,
+            has_begun=span.has_begun,
         )
         return JobRow(facts, job.record)
 

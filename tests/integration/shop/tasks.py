@@ -62,6 +62,16 @@ def early(self, name):
     note("end", name, self)
 
 
+@shared_task(name="once", bind=True)
+def once(self, name, seconds=0, until=None):
+    """As `work`, but without `acks_late`. It waits in a way that lets gevent go on."""
+    note("start", name, self)
+    time.sleep(seconds)
+    while until is not None and not os.path.exists(until):
+        time.sleep(0.05)
+    note("end", name, self)
+
+
 @shared_task(name="flaky", bind=True, acks_late=True)
 def flaky(self, name, countdown):
     note("start", name, self)

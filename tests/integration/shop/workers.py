@@ -110,6 +110,18 @@ class Shop:
         with client_of(self.kafka) as client:
             return {row.record.key.decode(): row.facts.state for row in JobListing(client, self.group, Selection()).page(10_000).rows}
 
+    def begun(self):
+        """Whether each task that a worker holds has begun, by its id."""
+        with client_of(self.kafka) as client:
+            rows = JobListing(client, self.group, Selection(), ("running",)).page(10_000).rows
+            return {row.record.key.decode(): row.facts.has_begun for row in rows}
+
+    def open_letters(self):
+        """The exception of each, by the id of its task."""
+        with client_of(self.kafka) as client:
+            rows = JobListing(client, self.group, Selection(), ("dead",)).page(10_000).rows
+            return {row.record.key.decode(): row.facts.exception for row in rows}
+
     def act(self, action, task_id=None):
         with client_of(self.kafka) as client:
             return JobListing(client, self.group, Selection(key=task_id and task_id.encode())).plan(action).apply(client)

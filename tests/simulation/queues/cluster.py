@@ -34,6 +34,7 @@ class QueueCluster(WholeCluster):
 
     group_settings = GROUP
     new_deliveries = Deliveries
+    new_member = Member
 
     def __init__(self, seed, **options):
         super().__init__(seed, **options)
@@ -62,7 +63,7 @@ class QueueCluster(WholeCluster):
         for producer in self.topics[name]:
             self.deliveries.append(self.new_deliveries(producer))
             for number in range(2):
-                self.members.append(Member(self, self.deliveries[-1], f"{producer.number}.{number}"))
+                self.members.append(self.new_member(self, self.deliveries[-1], f"{producer.number}.{number}"))
 
     def is_compacted(self, group):
         return self.seed % 2 == 1
@@ -103,7 +104,7 @@ class QueueCluster(WholeCluster):
         sent = sum(map(fails, deliveries.accepted))
         group = deliveries.producer.group
         replicas = {process: process.partitions[group] for process in self.nodes.values() if group in process.partitions}
-        last_number = max(partition.shares.number for partition in replicas.values())
+        last_number = max((partition.shares.number for partition in replicas.values()), default=0)  # its topic may be deleted by now
         for process, partition in replicas.items():
             if partition.shares.number == last_number:
                 failures = partition.shares.groups["g"].failures

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
+from msgspec.structs import replace
+
 from broker.partition.runs import Run
 from broker.partition.shares import Change
 from broker.shares.base.settings import ShareSettings
@@ -147,4 +149,23 @@ LETTER_MUTANTS = {
     "letters: a copy is for all groups": Mutant(_copies_are_for_all_groups, "LetterRunsInAnotherGroup", options=_SHORT),
     "letters: the next letter is closed, too": Mutant(_neighbour_is_cancelled, "LostLetter", options=_SHORT),
     "letters: closing is not replicated": Mutant(_closed_only_on_the_leader),
+}
+
+
+def _start_is_not_replicated():
+    original = Ledger.take_change
+
+    def take_change(ledger, *arguments):
+        change = original(ledger, *arguments)
+        return replace(change, runs=[Run(run.first, run.stop) if run.is_started else run for run in change.runs])
+
+    return [(Ledger, "take_change", take_change)]
+
+
+START_MUTANTS = {
+    "starts: a start is not replicated": Mutant(_start_is_not_replicated, "StartedJobIsDelivered", options=_SHORT),
+    "starts: a new leader gives started jobs up": Mutant(
+        lambda: [(Ledger, "recall_started", lambda *_: False)], "RunningJobIsGivenUp", options=_SHORT
+    ),
+    "starts: orphans wait for ever": Mutant(lambda: [(Ledger, "give_up_orphans", lambda *_: False)], "QueueNotEmptied", options=_SHORT),
 }

@@ -78,10 +78,13 @@ class ShareConsumer:
         self._registration.set()
         self._maybe_offer()
 
-    def count_calls(self, last_attempt: int, timeout_ms: int) -> None:
-        """Before `subscribe`: ask the leaders to count only the calls that fail or crash. The owner must then give jobs up itself."""
+    def count_calls(self, last_attempt: int, timeout_ms: int, are_reported: bool = False) -> None:
+        """Before `subscribe`: ask the leaders to count only the calls that fail or crash. The owner must then give jobs up itself.
+
+        With `are_reported`, the owner sets `Job.has_begun` at each call.
+        """
         with self._lock:
-            self._holdings.calls = CallRules(True, timeout_ms)
+            self._holdings.calls = CallRules(True, timeout_ms, are_reported)
             self._holdings.suspect_delivery = last_attempt
 
     def let_accepts_wait(self) -> None:
@@ -99,7 +102,7 @@ class ShareConsumer:
         self._holdings.lost = deque()
 
     def take_lost(self) -> Job | None:
-        """Return an unsettled job that the member no longer holds. The owner may never have taken it."""
+        """Return a lost job. It is either unsettled, and the owner may never have taken it, or started, and its accept was refused."""
         lost = self._holdings.lost
         return lost.popleft() if lost else None
 
@@ -147,6 +150,14 @@ class ShareConsumer:
         with self._lock:
             self._awaited.pop(job, None)
 
+    def start(self, job: Job) -> None:
+        """Give the job's place to another, and keep its lock until it is settled. It is never delivered again. This needs `Job.may_start`."""
+        with self._lock:
+            is_news = self._holdings.settle(job, Verdict.START, monotonic())
+        if is_news:
+            self._registration.set()
+        self._maybe_offer()
+
     def settle(self, job: Job, verdict: Verdict, *, reason: str | None = None, delay_ms: int | None = None, counts: bool = True) -> None:
         """Accept, release or reject a job. The leader hears of it soon after.
 
@@ -183,6 +194,11 @@ class ShareConsumer:
             self._holdings.close_at_s = monotonic() + CLOSE_S
         self._registration.set()
         self._running.acquire(timeout=2 * CLOSE_S)
+
+    def with_pending_verdicts(self) -> list[Job]:
+        """Return the jobs whose final verdict no leader has confirmed."""
+        with self._lock:
+            return self._holdings.with_pending_verdicts()
 
     def _maybe_offer(self) -> None:
         if self._holdings.has_waiting:

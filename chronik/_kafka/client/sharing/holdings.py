@@ -63,6 +63,16 @@ class Job:
     """The latest epoch in which the record can have been written."""
     repeats_attempt: bool = False
     """The leader has counted a crash that another job may have caused. This delivery has the number of that one, and its failure counts no more."""
+    may_start: bool = False
+    """Its leader takes `Verdict.START`."""
+    has_begun: bool = False
+    """Its call has begun. Renewals say so."""
+    is_unconfirmed: bool = False
+    """The way to its leader has failed since its lock was last confirmed, so another member may have it."""
+    is_started: bool = False
+    """Its owner has given `Verdict.START`."""
+    is_start_sent: bool = False
+    """That verdict has left, so the leader may give the job up."""
 
     is_late: bool = False
     """It stands for a job that was accepted when it began, and reports its failure."""
@@ -97,7 +107,7 @@ class Holdings:
         self.repeats_crashes = False
         """A job that has crashed repeats that attempt, so an interrupted one has nothing to lose."""
         self.lost: deque[Job] | None = None
-        """Unless it is None, the owner takes from it the unsettled jobs that are lost."""
+        """Unless it is None, the owner takes from it the lost jobs that are unsettled, or started and accepted."""
         self.lets_accepts_wait = False
         """The owner accepts a job after its call, and allows `QUIET_GATHER_S`. Such an accept is sent also if the lock is lost."""
         self.topics: frozenset[str] = frozenset()
@@ -156,14 +166,15 @@ class Holdings:
         return job.needs_begin and (job.ending == Ending.CRASHED or job.delivery >= self.suspect_delivery)
 
     def settle(self, job: Job, verdict: Verdict, now_s: float) -> bool:
-        """Returns whether a request is due earlier than before."""
+        """Free the job's place, with a final verdict or START. Returns whether a request is due earlier than before."""
         at_s = max(now_s, self._gathers_until_s(job, verdict))
         was_due = self.due_at.get(job.source, inf) <= at_s
         was_half_empty = self.is_half_empty
         was_full = self.room <= 0
         self._taken.discard(job)
         job.verdict = verdict
-        if job.is_lost and not job.is_cancelled and verdict == Verdict.ACCEPT and self.lets_accepts_wait:
+        job.is_started |= verdict == Verdict.START
+        if job.is_lost and not job.is_cancelled and verdict == Verdict.ACCEPT and (self.lets_accepts_wait or job.is_started):
             self._hold_again(job)
         self._send(job, at_s)
         needs_own_fetch = was_full and not self.is_soon(self.due_at.get(job.source, inf), now_s)
@@ -240,6 +251,9 @@ class Holdings:
             return False
         return now_s >= self.close_at_s or all(job.verdict.keeps_lock for job in self._locked.values())
 
+    def with_pending_verdicts(self) -> list[Job]:
+        return [job for job in self._locked.values() if not job.verdict.keeps_lock]
+
     def is_due(self, job: Job) -> bool:
         return job in self._due.get(job.source, ())
 
@@ -284,6 +298,9 @@ class Holdings:
         for source in [one for one in self._due if one in sources]:
             jobs += self._due.pop(source)
             del self.due_at[source]
+        for job in jobs:
+            if job.verdict is Verdict.START:
+                job.is_start_sent = True
         return jobs
 
     def renew(self, now_s: float) -> None:
@@ -314,6 +331,11 @@ class Holdings:
     def repeat_all(self, sources: Collection[TopicIdPartition], now_s: float) -> None:
         self.repeat([job for job in self._locked.values() if job.source in sources], now_s)
 
+    def note_outage(self, sources: Collection[TopicIdPartition]) -> None:
+        for job in self._locked.values():
+            if job.source in sources:
+                job.is_unconfirmed = True
+
     def doubt(self, jobs: Iterable[Job], now_s: float) -> None:
         """One of them has lost its lock, and the leader has refused them all."""
         for job in jobs:
@@ -327,7 +349,8 @@ class Holdings:
         self.forget(job)
         job.is_cancelled = is_cancelled
         job.is_lost = True
-        if self.lost is not None and job.verdict.keeps_lock:
+        concerns_owner = job.verdict == Verdict.ACCEPT if job.is_started else job.verdict.keeps_lock
+        if self.lost is not None and concerns_owner:
             self.lost.append(job)
         for waiting in (self._fresh, self._suspects):
             if job in waiting:

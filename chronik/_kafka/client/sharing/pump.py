@@ -25,6 +25,8 @@ RENEW_S = RECLAIM_MS / 4000
 """Locks are renewed far more often than they expire: a renewal also finds out that the leader has changed, in time to reclaim them."""
 SILENCE_S = 30.0
 """Without a response for so long, the member gives the connection up."""
+_KAFKAS_VERDICTS = {Verdict.BEGIN: Verdict.RENEW, Verdict.START: Verdict.ACCEPT}
+"""These replace Chronik's own verdicts when a leader has refused one."""
 
 
 class _Link:
@@ -158,6 +160,8 @@ class SharePump:
                 self._membership.refresh_leaders()
             if connection.is_silent:  # the timeouts of other requests are too far apart to count as one outage
                 self._report(UnreachableError(f"node {connection.node}, a leader of group {self._group}, does not respond"))
+                with self._lock:
+                    self._holdings.note_outage(link.sources)
 
     def _plan(self, topics: frozenset[str], now_s: float) -> None:
         """Give each leader of a partition of interest a link."""
@@ -206,6 +210,8 @@ class SharePump:
         if link.session is not None and link.backoff.error is None:
             self._log.info("The connection to a leader of group %s is lost: %s", self._group, error)
         self._disconnect(link)
+        with self._lock:
+            self._holdings.note_outage(link.sources)
         self._back_off(link, error)
 
     # Requests
@@ -255,7 +261,7 @@ class SharePump:
                 session.acknowledge([(job, verdict)])
             else:
                 together.append((job, verdict))
-        fit_into_fetch = asked and all(job.source in link.fetched and not verdict.keeps_lock for job, verdict in together)
+        fit_into_fetch = asked and all(job.source in link.fetched and not verdict.is_renewal for job, verdict in together)
         if together and not fit_into_fetch:
             session.acknowledge(together)
             together = []
@@ -263,7 +269,7 @@ class SharePump:
             session.fetch(link.fetched, asked, together, may_rest=session.is_idle and self._holdings.is_empty)
 
     def _verdict(self, job: Job) -> Verdict:
-        return Verdict.RENEW if job.verdict == Verdict.BEGIN and not self._knows_begin else job.verdict
+        return job.verdict if self._knows_begin else _KAFKAS_VERDICTS.get(job.verdict, job.verdict)
 
     def _portion(self, link: _Link, session: ShareSession) -> int:
         """Return how many records to ask for. Leaders that have records share the room, and the others are asked for one."""
@@ -332,12 +338,14 @@ class SharePump:
                 self._knows_begin = False  # the leader runs 0.3.0
             with self._lock:
                 self._holdings.repeat(jobs, now_s)
+                self._holdings.note_outage({jobs[0].source})
             self._back_off(link, error)
 
     def _confirm(self, acks: list[Acknowledgement]) -> None:
         with self._lock:
             for job, verdict in acks:
                 job.is_doubtful = False
+                job.is_unconfirmed = False
                 if not verdict.keeps_lock:
                     self._holdings.forget(job)
 

@@ -80,7 +80,7 @@ class ShareSession:
     # Requests
 
     def fetch(self, sources: frozenset[TopicIdPartition], records: int, acks: Sequence[Acknowledgement], may_rest: bool = False) -> None:
-        """Ask for records of `sources`. `acks` may have only final verdicts, and only for `sources`."""
+        """Ask for records of `sources`. `acks` may have no renewals, and only jobs of `sources`."""
         by_source = _by_source(acks)
         added: dict[TopicIdPartition, list[Acknowledgement]] = {source: [] for source in sources - self._fetched}
         self._sources |= {(source.topic_id, source.number): source for source in added}
@@ -96,6 +96,7 @@ class ShareSession:
         )
         request.counts_calls = self._calls.are_counted
         request.call_timeout_ms = self._calls.timeout_ms
+        request.reports_calls = self._calls.are_reported
         request.topics = topics
         request.forgotten_topics_data = forgotten
         idle_wait_s = min(IDLE_WAIT_S, self._channel.connection.idle_wait_s_max) if may_rest else 0.0
@@ -119,7 +120,7 @@ class ShareSession:
             batches = _batches(share_acknowledge.AcknowledgementBatch, own, self._opened_s)
             partition = share_acknowledge.AcknowledgePartition(partition_index=source.number, acknowledgement_batches=batches)
             topics.append(share_acknowledge.AcknowledgeTopic(topic_id=source.topic_id, partitions=[partition]))
-        renews = any(verdict.keeps_lock for _, verdict in acks)
+        renews = any(verdict.is_renewal for _, verdict in acks)
         request = share_acknowledge.ShareAcknowledgeRequest(is_renew_ack=renews, topics=topics)
         self._start(request, _Sent(share_acknowledge.ShareAcknowledgeResponse, by_source, 0, monotonic()))
 
@@ -209,6 +210,7 @@ def _jobs(source: TopicIdPartition, result: share_fetch.PartitionData) -> Iterat
                     now_s,
                     is_urgent=result.is_urgent,
                     is_quiet=result.is_quiet,
+                    may_start=result.takes_starts,
                     ending=acquired.ending,
                     leader_epoch=leader_epoch,
                 )
@@ -233,7 +235,11 @@ def _batches(kind: type[Any], acks: Collection[Acknowledgement], opened_s: float
     batches: list[Any] = []
     previous = None
     notes = (
-        (job.record.offset, (verdict, job.reason, job.delay_ms, job.is_postponed, _epoch_to_check(job, opened_s), job.task), job.is_late)
+        (
+            job.record.offset,
+            (verdict, job.reason, job.delay_ms, job.is_postponed, _epoch_to_check(job, opened_s), job.task, job.has_begun),
+            job.is_late,
+        )
         for job, verdict in acks
     )
     for offset, content, is_late in sorted(notes):
@@ -241,7 +247,7 @@ def _batches(kind: type[Any], acks: Collection[Acknowledgement], opened_s: float
         if continues:
             batches[-1].last_offset = offset
         else:
-            verdict, reason, delay_ms, is_postponed, leader_epoch, task = previous = content
+            verdict, reason, delay_ms, is_postponed, leader_epoch, task, has_begun = previous = content
             note = {"reason": reason, "delay_ms": delay_ms, "is_postponed": is_postponed, "is_late": is_late, "leader_epoch": leader_epoch}
-            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict.value], task=task, **note))
+            batches.append(kind(first_offset=offset, last_offset=offset, acknowledge_types=[verdict.value], task=task, has_begun=has_begun, **note))
     return batches

@@ -27,7 +27,7 @@ _S_qqB = Struct(">qqB")
 
 
 class AcknowledgementBatch(Structure):
-    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late", "leader_epoch", "task")
+    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late", "leader_epoch", "task", "has_begun")
 
     first_offset: int
     last_offset: int
@@ -38,6 +38,7 @@ class AcknowledgementBatch(Structure):
     is_late: bool
     leader_epoch: int
     task: str
+    has_begun: bool
 
     def __init__(
         self,
@@ -51,6 +52,7 @@ class AcknowledgementBatch(Structure):
         is_late: bool = False,
         leader_epoch: int = -1,
         task: str = '',
+        has_begun: bool = False,
     ) -> None:
         self.first_offset = first_offset
         self.last_offset = last_offset
@@ -61,6 +63,7 @@ class AcknowledgementBatch(Structure):
         self.is_late = is_late
         self.leader_epoch = leader_epoch
         self.task = task
+        self.has_begun = has_begun
 
 
 class AcknowledgePartition(Structure):
@@ -258,6 +261,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         is_late = False
         leader_epoch = -1
         task = ''
+        has_begun = False
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -319,6 +323,11 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
                         raise bad_length("AcknowledgementBatch.task", position, -1)
                     if position != _tag_end:
                         raise bad_tag("AcknowledgementBatch.task", position, _tag_end)
+                elif _tag == 10006:
+                    has_begun = _S_t.unpack_from(buffer, position)[0]
+                    position += 1
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.has_begun", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(AcknowledgementBatch)
@@ -331,6 +340,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         item.is_late = is_late
         item.leader_epoch = leader_epoch
         item.task = task
+        item.has_begun = has_begun
         append(item)
     return items, position
 
@@ -447,7 +457,7 @@ def _encode_acknowledgement_batch_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             out += pack_numbers(_items, "b")
-        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late or item.leader_epoch != -1 or item.task != '':
+        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late or item.leader_epoch != -1 or item.task != '' or item.has_begun:
             _count = 0
             _section = bytearray()
             if item.reason != '':
@@ -492,6 +502,11 @@ def _encode_acknowledgement_batch_list_v1(out, items):
                     write_uvarint(_body, _n)
                 _body += _raw
                 write_tag(_section, 10005, _body)
+            if item.has_begun:
+                _count += 1
+                _body = bytearray()
+                _body += _S_t.pack(item.has_begun)
+                write_tag(_section, 10006, _body)
             write_uvarint(out, _count)
             out += _section
         else:

@@ -34,7 +34,7 @@ _S_qqhB = Struct(">qqhB")
 
 
 class AcknowledgementBatch(Structure):
-    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late", "leader_epoch", "task")
+    __slots__ = ("first_offset", "last_offset", "acknowledge_types", "reason", "delay_ms", "is_postponed", "is_late", "leader_epoch", "task", "has_begun")
 
     first_offset: int
     last_offset: int
@@ -45,6 +45,7 @@ class AcknowledgementBatch(Structure):
     is_late: bool
     leader_epoch: int
     task: str
+    has_begun: bool
 
     def __init__(
         self,
@@ -58,6 +59,7 @@ class AcknowledgementBatch(Structure):
         is_late: bool = False,
         leader_epoch: int = -1,
         task: str = '',
+        has_begun: bool = False,
     ) -> None:
         self.first_offset = first_offset
         self.last_offset = last_offset
@@ -68,6 +70,7 @@ class AcknowledgementBatch(Structure):
         self.is_late = is_late
         self.leader_epoch = leader_epoch
         self.task = task
+        self.has_begun = has_begun
 
 
 class FetchPartition(Structure):
@@ -119,7 +122,7 @@ class ForgottenTopic(Structure):
 
 
 class ShareFetchRequest(Message):
-    __slots__ = ("group_id", "member_id", "share_session_epoch", "max_wait_ms", "min_bytes", "max_bytes", "max_records", "batch_size", "share_acquire_mode", "is_renew_ack", "topics", "forgotten_topics_data", "counts_calls", "call_timeout_ms", "idle_wait_ms")
+    __slots__ = ("group_id", "member_id", "share_session_epoch", "max_wait_ms", "min_bytes", "max_bytes", "max_records", "batch_size", "share_acquire_mode", "is_renew_ack", "topics", "forgotten_topics_data", "counts_calls", "call_timeout_ms", "idle_wait_ms", "reports_calls")
 
     api_key = 78
     min_version = 1
@@ -141,6 +144,7 @@ class ShareFetchRequest(Message):
     counts_calls: bool
     call_timeout_ms: int
     idle_wait_ms: int
+    reports_calls: bool
 
     def __init__(
         self,
@@ -160,6 +164,7 @@ class ShareFetchRequest(Message):
         counts_calls: bool = False,
         call_timeout_ms: int = 0,
         idle_wait_ms: int = 0,
+        reports_calls: bool = False,
     ) -> None:
         self.group_id = group_id
         self.member_id = member_id
@@ -176,6 +181,7 @@ class ShareFetchRequest(Message):
         self.counts_calls = counts_calls
         self.call_timeout_ms = call_timeout_ms
         self.idle_wait_ms = idle_wait_ms
+        self.reports_calls = reports_calls
 
 
 class LeaderIdAndEpoch(Structure):
@@ -217,7 +223,7 @@ class AcquiredRecords(Structure):
 
 
 class PartitionData(Structure):
-    __slots__ = ("partition_index", "error_code", "error_message", "acknowledge_error_code", "acknowledge_error_message", "current_leader", "records", "acquired_records", "is_urgent", "is_quiet")
+    __slots__ = ("partition_index", "error_code", "error_message", "acknowledge_error_code", "acknowledge_error_message", "current_leader", "records", "acquired_records", "is_urgent", "is_quiet", "takes_starts")
 
     partition_index: int
     error_code: int
@@ -229,6 +235,7 @@ class PartitionData(Structure):
     acquired_records: list[AcquiredRecords]
     is_urgent: bool
     is_quiet: bool
+    takes_starts: bool
 
     def __init__(
         self,
@@ -243,6 +250,7 @@ class PartitionData(Structure):
         acquired_records: list[AcquiredRecords] = UNSET,
         is_urgent: bool = False,
         is_quiet: bool = False,
+        takes_starts: bool = False,
     ) -> None:
         self.partition_index = partition_index
         self.error_code = error_code
@@ -254,6 +262,7 @@ class PartitionData(Structure):
         self.acquired_records = [] if acquired_records is UNSET else acquired_records
         self.is_urgent = is_urgent
         self.is_quiet = is_quiet
+        self.takes_starts = takes_starts
 
 
 class ShareFetchableTopicResponse(Structure):
@@ -352,6 +361,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         is_late = False
         leader_epoch = -1
         task = ''
+        has_begun = False
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -413,6 +423,11 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
                         raise bad_length("AcknowledgementBatch.task", position, -1)
                     if position != _tag_end:
                         raise bad_tag("AcknowledgementBatch.task", position, _tag_end)
+                elif _tag == 10006:
+                    has_begun = _S_t.unpack_from(buffer, position)[0]
+                    position += 1
+                    if position != _tag_end:
+                        raise bad_tag("AcknowledgementBatch.has_begun", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(AcknowledgementBatch)
@@ -425,6 +440,7 @@ def _decode_acknowledgement_batch_list_v1(buffer, position, size, count):
         item.is_late = is_late
         item.leader_epoch = leader_epoch
         item.task = task
+        item.has_begun = has_begun
         append(item)
     return items, position
 
@@ -560,6 +576,7 @@ def _decode_share_fetch_request_v1(buffer, position, size):
     counts_calls = False
     call_timeout_ms = 0
     idle_wait_ms = 0
+    reports_calls = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -586,6 +603,11 @@ def _decode_share_fetch_request_v1(buffer, position, size):
                 position += 4
                 if position != _tag_end:
                     raise bad_tag("ShareFetchRequest.idle_wait_ms", position, _tag_end)
+            elif _tag == 10003:
+                reports_calls = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ShareFetchRequest.reports_calls", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ShareFetchRequest)
@@ -604,6 +626,7 @@ def _decode_share_fetch_request_v1(buffer, position, size):
     item.counts_calls = counts_calls
     item.call_timeout_ms = call_timeout_ms
     item.idle_wait_ms = idle_wait_ms
+    item.reports_calls = reports_calls
     return item, position
 
 
@@ -618,7 +641,7 @@ def _encode_acknowledgement_batch_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             out += pack_numbers(_items, "b")
-        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late or item.leader_epoch != -1 or item.task != '':
+        if item.reason != '' or item.delay_ms != -1 or item.is_postponed or item.is_late or item.leader_epoch != -1 or item.task != '' or item.has_begun:
             _count = 0
             _section = bytearray()
             if item.reason != '':
@@ -663,6 +686,11 @@ def _encode_acknowledgement_batch_list_v1(out, items):
                     write_uvarint(_body, _n)
                 _body += _raw
                 write_tag(_section, 10005, _body)
+            if item.has_begun:
+                _count += 1
+                _body = bytearray()
+                _body += _S_t.pack(item.has_begun)
+                write_tag(_section, 10006, _body)
             write_uvarint(out, _count)
             out += _section
         else:
@@ -753,7 +781,7 @@ def _encode_share_fetch_request_v1(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_forgotten_topic_list_v1(out, _items)
-    if item.counts_calls or item.call_timeout_ms != 0 or item.idle_wait_ms != 0:
+    if item.counts_calls or item.call_timeout_ms != 0 or item.idle_wait_ms != 0 or item.reports_calls:
         _count = 0
         _section = bytearray()
         if item.counts_calls:
@@ -771,6 +799,11 @@ def _encode_share_fetch_request_v1(out, item):
             _body = bytearray()
             _body += _S_i.pack(item.idle_wait_ms)
             write_tag(_section, 10002, _body)
+        if item.reports_calls:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.reports_calls)
+            write_tag(_section, 10003, _body)
         write_uvarint(out, _count)
         out += _section
     else:
@@ -829,6 +862,7 @@ def _decode_share_fetch_request_v2(buffer, position, size):
     counts_calls = False
     call_timeout_ms = 0
     idle_wait_ms = 0
+    reports_calls = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -855,6 +889,11 @@ def _decode_share_fetch_request_v2(buffer, position, size):
                 position += 4
                 if position != _tag_end:
                     raise bad_tag("ShareFetchRequest.idle_wait_ms", position, _tag_end)
+            elif _tag == 10003:
+                reports_calls = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ShareFetchRequest.reports_calls", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ShareFetchRequest)
@@ -873,6 +912,7 @@ def _decode_share_fetch_request_v2(buffer, position, size):
     item.counts_calls = counts_calls
     item.call_timeout_ms = call_timeout_ms
     item.idle_wait_ms = idle_wait_ms
+    item.reports_calls = reports_calls
     return item, position
 
 
@@ -918,7 +958,7 @@ def _encode_share_fetch_request_v2(out, item):
         write_uvarint(out, _n)
     if _items:
         _encode_forgotten_topic_list_v1(out, _items)
-    if item.counts_calls or item.call_timeout_ms != 0 or item.idle_wait_ms != 0:
+    if item.counts_calls or item.call_timeout_ms != 0 or item.idle_wait_ms != 0 or item.reports_calls:
         _count = 0
         _section = bytearray()
         if item.counts_calls:
@@ -936,6 +976,11 @@ def _encode_share_fetch_request_v2(out, item):
             _body = bytearray()
             _body += _S_i.pack(item.idle_wait_ms)
             write_tag(_section, 10002, _body)
+        if item.reports_calls:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.reports_calls)
+            write_tag(_section, 10003, _body)
         write_uvarint(out, _count)
         out += _section
     else:
@@ -1056,6 +1101,7 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
         position += 1
         is_urgent = False
         is_quiet = False
+        takes_starts = False
         if _tags:
             if _tags > 127:
                 _tags, position = read_uvarint(buffer, position - 1)
@@ -1077,6 +1123,11 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
                     position += 1
                     if position != _tag_end:
                         raise bad_tag("PartitionData.is_quiet", position, _tag_end)
+                elif _tag == 10002:
+                    takes_starts = _S_t.unpack_from(buffer, position)[0]
+                    position += 1
+                    if position != _tag_end:
+                        raise bad_tag("PartitionData.takes_starts", position, _tag_end)
                 else:
                     position = _tag_end
         item = _new(PartitionData)
@@ -1090,6 +1141,7 @@ def _decode_partition_data_list_v1(buffer, position, size, count):
         item.acquired_records = acquired_records
         item.is_urgent = is_urgent
         item.is_quiet = is_quiet
+        item.takes_starts = takes_starts
         append(item)
     return items, position
 
@@ -1275,7 +1327,7 @@ def _encode_partition_data_list_v1(out, items):
             write_uvarint(out, _n)
         if _items:
             _encode_acquired_records_list_v1(out, _items)
-        if item.is_urgent or item.is_quiet:
+        if item.is_urgent or item.is_quiet or item.takes_starts:
             _count = 0
             _section = bytearray()
             if item.is_urgent:
@@ -1288,6 +1340,11 @@ def _encode_partition_data_list_v1(out, items):
                 _body = bytearray()
                 _body += _S_t.pack(item.is_quiet)
                 write_tag(_section, 10001, _body)
+            if item.takes_starts:
+                _count += 1
+                _body = bytearray()
+                _body += _S_t.pack(item.takes_starts)
+                write_tag(_section, 10002, _body)
             write_uvarint(out, _count)
             out += _section
         else:
