@@ -295,6 +295,50 @@ def test_a_process_that_is_replaced_for_a_stuck_call_runs_its_hooks_and_waits_fo
     assert reason.startswith("TimeoutError") and "some work has not ended" not in shop.log
 
 
+HOOKS = """
+stopping.HOOKS_S = 100
+atexit.register(say, "the second hook has run")
+atexit.register(lambda: (time.sleep(1), say("the first hook has run")))
+"""
+STUCK_THREAD = "await asyncio.to_thread(act, job)"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "deaf",
+    ["", "while True: pass", "with contextlib.suppress(BaseException): act(job)", "asyncio.get_running_loop().run_in_executor(None, act, job)"],
+    ids=["waiting", "computing", "swallowing", "beside a stuck thread"],
+)
+def test_a_process_that_is_replaced_for_a_blocked_loop_runs_its_hooks(shop, deaf):
+    shop.write(kind="async def", deaf=deaf, more=HOOKS + PATIENT + "\nguard.GRACE_S = 1")
+    timed.send("hang")
+    with shop.run("--processes", "1"):
+        (reason,) = reasons(shop.kafka, "timed", 1)
+        shop.wait_for("has exited with 1")
+    assert re.search("the first hook has run.*the second hook has run", shop.log, re.DOTALL), shop.log
+    assert reason.startswith("TimeoutError") and len(shop.calls("hang")) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flags", [(), ("--processes", "1")])
+def test_a_process_with_a_stuck_thread_of_asyncio_runs_its_hooks(shop, flags):
+    shop.write(kind="async def", deaf=STUCK_THREAD, more=HOOKS)
+    timed.send("hang")
+    with shop.run(*flags) as process:
+        reasons(shop.kafka, "timed", 1)
+        process.terminate()
+        assert process.wait(WAIT_S) == 0
+    assert re.search("some work has not ended.*the first hook has run.*the second hook has run", shop.log, re.DOTALL), shop.log
+
+
+@pytest.mark.slow
+def test_a_hook_that_hangs_does_not_keep_a_process_with_a_blocked_loop(shop):
+    shop.write(kind="async def", more='guard.GRACE_S = 1\natexit.register(act, "hang")')
+    timed.send("hang")
+    with shop.run("--processes", "1"):
+        shop.wait_for("has exited with 1")
+
+
 @pytest.mark.slow
 def test_a_coroutine_that_blocks_the_loop_ends_its_process_and_only_it_fails(shop):
     shop.write(kind="async def", more="guard.GRACE_S = 1")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import sys
 import threading
@@ -35,8 +36,6 @@ class Child:
         self.process, self._link = start_linked([sys.executable, "-P", "-m", "chronik._topics.command", *words])
         self.status: dict[str, Any] = IMPORTING
         """The last that `Supervised.report` has sent."""
-        self.crash = ""
-        """The stacks that the keeper has reported."""
         self.suspect: str | None = None
         """The last call for a job that may have crashed an earlier process."""
         self.silent_s = 0.0
@@ -98,12 +97,23 @@ class Child:
             return f"{self.name} has exited with {code}"
         return f"{self.name} has died of signal {-code} ({signal.strsignal(-code)})"
 
+    def describe_crash(self) -> str:
+        """Return the stack that has crashed, or those of the calls after a freeze; or nothing if the process has written none."""
+        if not self._link.dump:
+            return ""
+        parts = re.split(r"\n+(?=Thread |Current thread |Extension modules)", self._link.dump.decode(errors="replace").strip())
+        if parts[0].startswith("Fatal"):
+            event = "has crashed"
+            chosen = [part for part in parts if part.startswith(("Fatal", "Current thread"))]
+        else:
+            event = "was frozen by a call that holds the GIL"
+            chosen = [part for part in parts if 'calling.py", line' in part or part.endswith("...")]  # a deep stack is cut off
+        return "\n".join([f"The process {event}:", *(chosen or parts)])
+
     def _receive(self) -> None:
         for message in self._link.receive():
             if "suspect" in message:
                 self.suspect = message["suspect"]
-            elif "crash" in message:
-                self.crash = message["crash"]
             elif "gauges" in message:
                 with self._scraped:
                     self._gauges = message["gauges"]

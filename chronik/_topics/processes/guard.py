@@ -51,7 +51,7 @@ def freeze_limit_s(timeout_s: float | None, is_binding: bool) -> float:
 
 
 class Guard:
-    """A guard has a thread that watches the event loop, and a keeper that watches that thread. Make it after the application is imported."""
+    """A guard has a thread that watches the event loop, and a keeper that watches that thread. Make it on that loop, before the lifespans."""
 
     def __init__(self, workers: Sequence[Worker], stop: Stop, link: Link | None, is_binding: bool) -> None:
         self._workers = workers
@@ -60,7 +60,6 @@ class Guard:
         self._loop_watch: _LoopWatch | None = None
         self._has_started = False
         self._starting_s = 0.0
-        self._warn_of_start_at_s = rules.SLOW_START_S
         self._stalls = 0
         self._keeping = Keeping(workers, [freeze_limit_s(worker.handler.timeout_s, is_binding) for worker in workers], link)
         self._keeping.set_exempt(True)  # a lifespan has no timeout
@@ -70,8 +69,8 @@ class Guard:
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Watch the event loop. Enter it there, before the workers start."""
-        self._has_started = True
         self._keeping.set_exempt(False)
+        self._has_started = True
         self._loop_watch = _LoopWatch()
         try:
             yield
@@ -114,12 +113,10 @@ class Guard:
     def _maybe_warn_of_start(self) -> None:
         """A plain lifespan has a thread of its own, which is no daemon."""
         self._starting_s += BEAT_S
-        if self._starting_s < self._warn_of_start_at_s or is_debugged():
-            return
-        self._warn_of_start_at_s *= 2
-        stacks = "\n".join(f"Thread {one.name} is at:\n{stack_of(one.ident)}" for one in threading.enumerate() if not one.daemon)
-        enable_log()
-        log.warning("Process %d has waited for a lifespan for %.0f s.\n%s", os.getpid(), self._starting_s, stacks)
+        if self._starting_s % rules.SLOW_START_S == 0 and not is_debugged():
+            stacks = "\n".join(f"Thread {one.name} is at:\n{stack_of(one.ident)}" for one in threading.enumerate() if not one.daemon)
+            enable_log()
+            log.warning("Process %d has waited for a lifespan for %.0f s.\n%s", os.getpid(), self._starting_s, stacks)
 
     def _maybe_warn_of_stall(self, watch: _LoopWatch, beat_s: float) -> None:
         if beat_s >= STALL_S:

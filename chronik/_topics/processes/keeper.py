@@ -1,7 +1,7 @@
 """The keeper is a small process beside a worker process. It kills that process if it freezes, and its children when it has ended.
 
 The two share two bytes for each handler: whether it has calls, and a pulse, which the keeper clears. It counts its own ticks without a pulse, and
-leaves out those in which the process is stopped. So the time of a suspension does not count. Its input has the stacks of a crash.
+leaves out those in which the process is stopped. So the time of a suspension does not count. Its input ends with the process.
 
 It runs as a script without site packages, and so imports only the standard library.
 """
@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import mmap
 import os
-import re
 import signal
 import sys
 import threading
@@ -22,13 +21,15 @@ TICK_S = 0.5
 WARN_S = 30.0
 LAST_CHANCE_S = 0.5
 """Children have this time between SIGTERM and SIGKILL."""
-NOTE_LENGTH_MAX = 3000
 KILL = getattr(signal, "SIGKILL", 9)
 DUMP_SIGNAL = getattr(signal, "SIGVTALRM", KILL)
 """Applications hardly use it, and it ends a process without a core file."""
-HAS_CHILD_LISTS = os.path.isdir("/proc/self/task") and os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+STOPPED = b"T"
+"""The state of a process after SIGSTOP or Ctrl-Z, or in a debugger."""
+ENDED = (b"", b"X", b"Z")
+HAS_CHILD_LISTS = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 TICKS_PER_LOOK = 1 if HAS_CHILD_LISTS else 10
-"""Without Linux's lists, each look for children starts `ps`."""
+"""Without Linux's lists, each look for children starts `pgrep`."""
 
 
 class Keeper:
@@ -42,28 +43,23 @@ class Keeper:
         self._children: list[int] = []
         self._ticks = 0
         self._silent_s = 0.0
-        self._dump: list[str] = []
-        self._freeze: str | None = None
-        """It says why the keeper is ending the process."""
+        self._is_frozen = False
 
     def read_input(self) -> None:
-        """Return when the process has ended."""
+        """Return when the process has ended. Just before, it may name its children."""
         for line in sys.stdin.buffer:
-            if line.startswith(b"["):
-                self._children = json.loads(line)
-            elif line.strip():
-                self._dump.append(line.decode(errors="replace"))
+            self._children = json.loads(line)
 
     def tick(self) -> None:
         self._ticks += 1
         if self._ticks % TICKS_PER_LOOK == 0:
             self._look_for_children()
-        if self._freeze is not None:  # it has ignored the first signal
+        if self._is_frozen:  # it has ignored the first signal
             _maybe_signal(self._pid, KILL)
         elif any(self._signs[1::2]):
             self._signs[1::2] = bytes(len(self._limits_s))
             self._silent_s = 0.0
-        elif not _is_stopped(self._pid):
+        elif _state_of(self._pid) != STOPPED:
             self._count_silence()
 
     def _count_silence(self) -> None:
@@ -71,25 +67,11 @@ class Keeper:
         self._silent_s += TICK_S
         running_s = (limit_s for limit_s, is_busy in zip(self._limits_s, self._signs[::2], strict=True) if is_busy)
         if self._silent_s >= max(running_s, default=self._idle_limit_s):
-            self._freeze = f"has been frozen for {self._silent_s:.0f} s by a call that holds the GIL, and is ended"
-            self._log("ERROR", self._freeze)
+            self._is_frozen = True
+            self._log("ERROR", f"has been frozen for {self._silent_s:.0f} s by a call that holds the GIL, and is ended")
             _maybe_signal(self._pid, DUMP_SIGNAL)
         elif self._silent_s == WARN_S:
             self._log("WARNING", f"has shown no sign of life for {WARN_S:.0f} s, because C code holds the GIL. Only a timeout ends such a call")
-
-    def report_end(self) -> None:
-        """Log the stacks of the calls, and send them to the parent."""
-        if not self._dump:
-            return
-        event = self._freeze or "has crashed"
-        parts = re.split(r"\n(?=Thread |Current thread |Extension modules)", "".join(self._dump).strip())
-        crashed = [part for part in parts if part.startswith(("Fatal", "Current thread"))]
-        in_calls = [part for part in parts if 'calling.py", line' in part or part.endswith("...")]  # a deep stack is cut off
-        stacks = "\n".join((in_calls if self._freeze else crashed) or parts)
-        self._log("ERROR", f"was at:\n{stacks}" if self._freeze else f"{event}:\n{stacks}")
-        note = f"The process {event}:\n{stacks}"[:NOTE_LENGTH_MAX]
-        with suppress(OSError):
-            os.write(1, ("\n" + json.dumps({"crash": note}) + "\n").encode())
 
     def end_children(self) -> None:
         """SIGTERM comes first, because the resource tracker of multiprocessing ignores it, and cleans up after the others."""
@@ -101,7 +83,7 @@ class Keeper:
 
     def _look_for_children(self) -> None:
         children = descendants(self._pid)
-        if children != self._children and not _has_ended(self._pid):  # then they have another parent
+        if children != self._children and _state_of(self._pid) not in ENDED:  # otherwise they have another parent
             self._children = children
 
     def _log(self, level: str, text: str) -> None:
@@ -120,21 +102,17 @@ def descendants(pid: int) -> list[int]:
     """Return the children of a process and theirs, except those in a session of their own. On Windows, a job object ends them instead."""
     if sys.platform == "win32":
         return []
-    table = None if HAS_CHILD_LISTS else _process_table()
     found: list[int] = []
-    unvisited = [pid]
-    while unvisited:
-        parent = unvisited.pop()
-        children = _listed_children(parent) if table is None else table.get(parent, [])
-        for child in children:
-            with suppress(OSError):  # it has ended
-                if os.getsid(child) == os.getsid(pid):
-                    found.append(child)
-                    unvisited.append(child)
+    for child in _children_of(pid):
+        with suppress(OSError):  # it has ended
+            if os.getsid(child) == os.getsid(pid):
+                found += [child, *descendants(child)]
     return found
 
 
-def _listed_children(pid: int) -> list[int]:
+def _children_of(pid: int) -> list[int]:
+    if not HAS_CHILD_LISTS:
+        return list(map(int, _output_of("pgrep", "-P", str(pid)).split()))
     children: list[int] = []
     with suppress(OSError):
         for thread in os.listdir(f"/proc/{pid}/task"):
@@ -143,40 +121,22 @@ def _listed_children(pid: int) -> list[int]:
     return children
 
 
-def _process_table() -> dict[int, list[int]]:
-    """Return the children of each process."""
-    table: dict[int, list[int]] = {}
-    for row in _ask_ps("-A", "-o", "pid=", "-o", "ppid=").splitlines():
-        child, parent = map(int, row.split())
-        table.setdefault(parent, []).append(child)
-    return table
-
-
-def _is_stopped(pid: int) -> bool:
-    """Whether SIGSTOP, Ctrl-Z or a debugger has stopped it."""
-    return _state_of(pid) == b"T"
-
-
-def _has_ended(pid: int) -> bool:
-    return _state_of(pid) in (b"", b"X", b"Z")
-
-
 def _state_of(pid: int) -> bytes:
     """Return the letter that `ps` shows, or nothing."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as status:
             state = status.read().rpartition(b")")[2]
     except OSError:
-        state = _ask_ps("-o", "stat=", "-p", str(pid))
+        state = _output_of("ps", "-o", "stat=", "-p", str(pid))
     return state.strip()[:1].upper()
 
 
-def _ask_ps(*arguments: str) -> bytes:
-    """Return nothing where `ps` is missing. The import takes memory, and Linux does not need it."""
+def _output_of(*command: str) -> bytes:
+    """Return nothing if the program is missing. The import takes memory, and Linux does not need it."""
     import subprocess
 
     try:
-        return subprocess.run(["ps", *arguments], stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout
+        return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout
     except OSError:
         return b""
 
@@ -201,7 +161,6 @@ def main() -> None:
     while reader.is_alive():
         keeper.tick()
         reader.join(TICK_S)
-    keeper.report_end()
     keeper.end_children()
 
 

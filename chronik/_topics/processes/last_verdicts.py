@@ -9,10 +9,10 @@ from typing import Any
 from chronik._kafka.sharing import Verdict
 from chronik._topics.calls import CallState
 from chronik._topics.failures import decide
-from chronik._topics.processes.rules import EXIT_S, LAST_STEPS_S
+from chronik._topics.processes.rules import EXIT_S, HOOKS_S
 from chronik._topics.worker import Worker
 
-GONE_S = LAST_STEPS_S + EXIT_S + 1
+GONE_S = EXIT_S + HOOKS_S + 1
 """The jobs are due again when the process and its children have ended, so that no retry overlaps a call."""
 
 

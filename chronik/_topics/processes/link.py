@@ -1,4 +1,4 @@
-"""Connects the parent with one worker process. A message is a JSON object on one line."""
+"""Connects the parent with one worker process. A message is a JSON object on one line; other lines are the stacks of a dying process."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from chronik._forks import abandon_after_fork
 
 VARIABLE = "CHRONIK_PARENT_LINK"
 """It tells a process that it has a parent, and the descriptor of its link."""
+STDERR = 2
 
 
 class Link:
@@ -23,6 +24,8 @@ class Link:
 
     def __init__(self, connection: socket.socket) -> None:
         self.connection = connection
+        self.dump = b""
+        """The stacks that `faulthandler` has written in the other process."""
         self._sending = threading.Lock()
         abandon_after_fork(self)
 
@@ -35,12 +38,16 @@ class Link:
         """Yield the messages until the other process has ended."""
         with suppress(OSError), self.connection.makefile("rb") as lines:
             for line in lines:
-                with suppress(ValueError):  # its sender died in the middle of it
+                try:
                     yield json.loads(line)
+                except ValueError:
+                    if not line.startswith(b"{"):  # otherwise its sender died in the middle of it
+                        self.dump += line
 
     def abandon(self) -> None:
+        """`faulthandler` still writes to this descriptor if the fork crashes."""
         with suppress(OSError):
-            os.close(self.connection.detach())
+            os.dup2(STDERR, self.connection.detach(), inheritable=False)
 
 
 def start_linked(command: Sequence[str]) -> tuple[_processes.Process, Link]:

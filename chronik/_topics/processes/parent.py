@@ -33,6 +33,7 @@ SILENT_S = 5.0
 """A process that has sent no status for this time is unhealthy."""
 RELOAD_DRAIN_S = 5.0
 CRASH_NOTES_MAX = 100
+NOTE_LENGTH_MAX = 3000
 
 
 def maybe_supervise(arguments: argparse.Namespace, words: Sequence[str]) -> None:
@@ -185,7 +186,7 @@ class Parent:
         with self._lock:
             self._children.remove(child)
             self._ended_counters = totals.combined([self._ended_counters, totals.counters(child.status["metrics"])])
-        if code != 0 and child.has_started:
+        if code != 0:
             self._report_crash(child)
         if place is not None:
             place.child = None
@@ -211,9 +212,14 @@ class Parent:
             self._stop_all(0)
 
     def _report_crash(self, child: Child) -> None:
-        self._deaths.append(f"{child.describe_end()}\n{child.crash}".rstrip())
-        if child.crash and child.suspect is not None:
-            self._crashes = dict([*self._crashes.items(), (child.suspect, child.crash)][-CRASH_NOTES_MAX:])
+        crash = child.describe_crash()
+        if crash:
+            log.error("%s has written its stacks. %s", _sentence(child.name), crash)
+        note = crash[:NOTE_LENGTH_MAX]
+        if child.has_started:
+            self._deaths.append(f"{child.describe_end()}\n{note}".rstrip())
+        if note and child.suspect is not None:
+            self._crashes = dict([*self._crashes.items(), (child.suspect, note)][-CRASH_NOTES_MAX:])
             for other in self._children:
                 other.order(crashes=self._crashes)
 

@@ -10,6 +10,8 @@ EXIT_S = 5.0
 """After the drain, a process has so long to give its jobs back and to clean up. Then it ends, whatever still runs."""
 LAST_STEPS_S = 2.0
 """A process that ends with running calls has so long to deliver their verdicts."""
+HOOKS_S = 2.0
+"""A process that cannot end by itself then has so long for the application's `atexit` hooks."""
 SLOW_START_S = 30.0
 """A start that takes so long gets a warning."""
 FROZEN_S = 180.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import logging
 import os
 import signal
@@ -17,9 +18,14 @@ from typing import NoReturn
 from chronik._clock import monotonic
 from chronik._echoes import Echoes
 from chronik._topics.processes.native import pause, run_at_most, start_thread
-from chronik._topics.processes.rules import EXIT_S, FAILED, LAST_STEPS_S
+from chronik._topics.processes.rules import EXIT_S, FAILED, HOOKS_S, LAST_STEPS_S
 
 log = logging.getLogger("chronik")
+INTERRUPT_S = 0.25
+
+
+class _Interruption(SystemExit, KeyboardInterrupt):
+    """Ends the main thread with an exit code. As a KeyboardInterrupt, it is no failure of the call in which it is raised."""
 
 
 class Stop:
@@ -40,6 +46,10 @@ class Stop:
         self._cancel_start: Callable[[], object] | None = None
         self._echoes = Echoes()
         self._exiting = threading.Lock()
+        self._main_thread_id = threading.get_ident()
+        self._exit_code: int | None = None
+        """It is set while `exit` waits for the hooks."""
+        self._runs_hooks = False
         if os.getpid() == 1:  # the first process of a container gets no signal for which it has no handler
             signal.signal(signal.SIGTERM, self._receive)
 
@@ -72,7 +82,8 @@ class Stop:
         self.is_requested = True
         cancel_start = self._cancel_start
         if not self._has_begun:
-            self.exit(0)
+            _flush_output()
+            os._exit(0)
         if cancel_start is None:
             self.limit_drain(drain_s)
         elif not was_requested:
@@ -103,20 +114,34 @@ class Stop:
 
     def leave_calls(self) -> None:
         """Settle the calls that still run. Python may then exit without them, and run the application's `atexit` hooks."""
-        with self._exiting:
-            run_at_most(LAST_STEPS_S, self._take_last_steps)
-            self.settle_calls = None
+        self._take_last_steps()
         self.exit_in(EXIT_S)
 
     def exit(self, code: int) -> NoReturn:
-        """End the process after its last steps, which may hang on a lock or on the cluster."""
-        self._exiting.acquire()
+        """End the process from another thread than the main one. After the end of a drain, no time is left for hooks."""
         try:
-            run_at_most(LAST_STEPS_S, self._take_last_steps)
+            self._take_last_steps()
+            if monotonic() < self.drain_ends_s and hasattr(signal, "pthread_kill"):
+                self._wait_for_hooks(code)
         finally:
             os._exit(code)
 
+    def _wait_for_hooks(self, code: int) -> None:
+        """Only the main thread runs them, as Python exits. So interrupt each wait on its way there: a blocked loop, a lifespan, a stuck thread."""
+        atexit.register(setattr, self, "_runs_hooks", True)  # the last hook runs first
+        self._exit_code = code
+        for _ in range(round(HOOKS_S / INTERRUPT_S)):
+            if not self._runs_hooks:
+                signal.pthread_kill(self._main_thread_id, signal.SIGTERM)
+            pause(INTERRUPT_S)
+
     def _take_last_steps(self) -> None:
+        """They may hang on a lock or on the cluster."""
+        with self._exiting:
+            run_at_most(LAST_STEPS_S, self._run_steps)
+            self.settle_calls = None
+
+    def _run_steps(self) -> None:
         for step in list(self.last_steps):
             step()
         if self.settle_calls is not None:
@@ -125,7 +150,9 @@ class Stop:
             sys.modules["sentry_sdk"].flush()
 
     def _receive(self, number: int, _frame: object) -> None:
-        if not self._echoes.is_new_request():
+        if self._exit_code is not None and not self._runs_hooks:
+            raise _Interruption(self._exit_code)
+        if self._exit_code is not None or not self._echoes.is_new_request():
             return
         if number in self._received:
             os._exit(FAILED)

@@ -23,7 +23,7 @@ def frozen_s(monkeypatch, busy, is_binding, is_stopped=False):
     signals = []
     monkeypatch.setattr(keeper, "descendants", lambda pid: [])
     monkeypatch.setattr(keeper, "_maybe_signal", lambda pid, number: signals.append(number))
-    monkeypatch.setattr(keeper, "_is_stopped", lambda pid: is_stopped)
+    monkeypatch.setattr(keeper, "_state_of", lambda pid: keeper.STOPPED if is_stopped else b"R")
     signs = bytearray(byte for name in HANDLERS for byte in (name in busy, 0))
     one = keeper.Keeper(0, signs, [freeze_limit_s(timeout_s, is_binding) for timeout_s in HANDLERS.values()], FROZEN_S)
     for _ in range(3):  # the silences before a pulse do not add up
@@ -56,7 +56,7 @@ def test_a_stopped_process_is_never_ended(monkeypatch):
     assert frozen_s(monkeypatch, ["quick"], is_binding=True, is_stopped=True) is NEVER
 
 
-@pytest.mark.parametrize("has_lists", [keeper.HAS_CHILD_LISTS, False], ids=["own way", "ps"])
+@pytest.mark.parametrize("has_lists", [keeper.HAS_CHILD_LISTS, False], ids=["own way", "pgrep"])
 def test_descendants_have_grandchildren_but_no_other_session(monkeypatch, has_lists):
     monkeypatch.setattr(keeper, "HAS_CHILD_LISTS", has_lists)
     program = """
