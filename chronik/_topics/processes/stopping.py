@@ -129,6 +129,8 @@ class Stop:
     def _wait_for_hooks(self, code: int) -> None:
         """Only the main thread runs them, as Python exits. So interrupt each wait on its way there: a blocked loop, a lifespan, a stuck thread."""
         atexit.register(setattr, self, "_runs_hooks", True)  # the last hook runs first
+        report = sys.unraisablehook  # Python would print the interruption of its wait for threads
+        sys.unraisablehook = lambda error: None if error.exc_type is _Interruption else report(error)
         self._exit_code = code
         for _ in range(round(HOOKS_S / INTERRUPT_S)):
             if not self._runs_hooks:
