@@ -139,7 +139,7 @@ class Stop:
 
     def _take_last_steps(self) -> None:
         """They may hang on a lock or on the cluster."""
-        with self._exiting:
+        with self._exiting, suppress(RuntimeError):  # early releases of Python 3.12 start no thread after the main one has ended
             run_at_most(LAST_STEPS_S, self._run_steps)
             self.settle_calls = None
 
