@@ -14,7 +14,7 @@ import pytest
 
 import chronik
 from chronik._formats.registry import RegistryClient
-from chronik._kafka.client.administration import topics
+from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection import client as client_module
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.connection.connection import Connection
@@ -238,6 +238,20 @@ def test_requests_follow_a_leader_and_a_coordinator(kafka):
         former = client.retry(ask_coordinator)
         kafka.pause(servers.index(former) + 1)
         assert soon(lambda: client.retry(ask_coordinator)) != former
+
+
+@pytest.mark.slow
+@pytest.mark.chronik(nodes=3, settings=STAYS_LISTED)
+def test_a_list_of_groups_has_those_of_a_hung_coordinator(kafka):
+    """The last node is asked after those that take over from it."""
+    kafka.create_topic("news")
+    names = [f"group{number}" for number in range(10)]
+    with Client(parse_servers(kafka.bootstrap_servers), NEVER_S) as client:
+        for name in names:
+            groups.commit(client, name, {("news", 0): 0})
+        kafka.pause(max(row["coordinator"] for row in groups.all_groups(client)[0]))
+        found, silent = soon(lambda: groups.all_groups(client))
+    assert ([row["group"] for row in found], silent) == (names, [])
 
 
 def test_the_schema_registry_of_a_silent_node_is_left_out(kafka):

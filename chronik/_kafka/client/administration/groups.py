@@ -36,9 +36,21 @@ class NoOffsetError(ClientError, ValueError):
 def all_groups(client: Client, with_protocol: bool = False) -> tuple[list[Row], list[int]]:
     """Groups with the broker that coordinates them, and the coordinators that do not respond: their groups are missing until others take over."""
     client.metadata([])
+    nodes = sorted(client.brokers)
+    found, silent = _list_at(client, nodes, with_protocol)
+    if silent:
+        leaders = {partition.leader_id for partition in client.metadata([OFFSETS_TOPIC]).topics[0].partitions}
+        others = [node for node in nodes if node not in silent]
+        found, newly_silent = _list_at(client, others, with_protocol)  # they may have taken over since they were asked
+        silent = [node for node in sorted(silent + newly_silent) if node in leaders]
+    return sorted(found, key=lambda row: str(row["group"])), silent
+
+
+def _list_at(client: Client, nodes: list[int], with_protocol: bool) -> tuple[list[Row], list[int]]:
+    """Return the groups of these brokers, and the brokers that do not respond."""
     found: list[Row] = []
     silent = []
-    for node in sorted(client.brokers):
+    for node in nodes:
         listed = client.retry(lambda node=node: _groups_of(client, node))  # type: ignore[misc]
         if listed is None:
             silent.append(node)
@@ -48,16 +60,13 @@ def all_groups(client: Client, with_protocol: bool = False) -> tuple[list[Row], 
             | ({"protocol_type": group.protocol_type} if with_protocol else {})
             for group in listed
         ]
-    if silent:
-        leaders = {partition.leader_id for partition in client.metadata([OFFSETS_TOPIC]).topics[0].partitions}
-        silent = [node for node in silent if node in leaders]
-    return sorted(found, key=lambda row: str(row["group"])), silent
+    return found, silent
 
 
 def _groups_of(client: Client, node: int) -> list[list_groups.ListedGroup] | None:
     """The groups that a broker coordinates, None if it does not respond."""
     try:
-        answer = client.broker(node).ask(list_groups.ListGroupsRequest(), list_groups.ListGroupsResponse)
+        answer = client.leader_in(node, OFFSETS_TOPIC).ask(list_groups.ListGroupsRequest(), list_groups.ListGroupsResponse)
     except OSError:
         return None
     check(answer.error_code, f"groups of broker {node}")

@@ -193,11 +193,18 @@ class Client:
 
     def broker(self, node_id: int, led: Collection[TopicPartition] = ()) -> Connection:
         """A connection to a broker that the metadata has named. `led`: the partitions for which the request needs it."""
+        return self._connect(self._address_of(node_id), partial(moves.has_other_leader, node_id, led))
+
+    def leader_in(self, node_id: int, topic: str) -> Connection:
+        """Return a connection to a broker that the request needs only while it leads any partition of `topic`."""
+        return self._connect(self._address_of(node_id), partial(moves.leads_none_of, node_id, topic))
+
+    def _address_of(self, node_id: int) -> Address:
         if node_id not in self.cache.addresses:
             self.metadata([])
         if node_id not in self.cache.addresses:
             raise RefusedError(f"broker {node_id}", ErrorCode.BROKER_ID_NOT_REGISTERED, f"the running brokers are {sorted(self.brokers)}")
-        return self._connect(self.cache.addresses[node_id], partial(moves.has_other_leader, node_id, led))
+        return self.cache.addresses[node_id]
 
     def close(self) -> None:
         """Close all connections. The next request opens new ones."""

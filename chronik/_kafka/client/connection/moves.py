@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 
 from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 
@@ -27,8 +28,15 @@ def has_other_leader(node: int, tps: Collection[TopicPartition], other: Connecti
     """Also true for a node that the cluster no longer lists, which is the only test without `tps`."""
     found = _metadata(other, {name for name, _ in tps})
     leaders = {(topic.name, one.partition_index): one.leader_id for topic in found.topics for one in topic.partitions}
-    is_listed = any(broker.node_id == node for broker in found.brokers)
-    return not is_listed or any(leaders.get(tp, -1) not in (node, -1) for tp in tps)
+    return not _is_listed(node, found) or any(leaders.get(tp, -1) not in (node, -1) for tp in tps)
+
+
+def leads_none_of(node: int, name: str, other: Connection) -> bool:
+    """A user who may not describe the topic learns only that the node is no longer listed."""
+    found = _metadata(other, [name])
+    topic = found.topics[0]
+    is_known = topic.error_code in (ErrorCode.NONE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    return not _is_listed(node, found) or (is_known and all(one.leader_id not in (node, -1) for one in topic.partitions))
 
 
 def has_other_controller(node: int, other: Connection) -> bool:
@@ -38,6 +46,10 @@ def has_other_controller(node: int, other: Connection) -> bool:
 def has_other_coordinator(node: int, group: str, other: Connection) -> bool:
     found = other.ask(FindCoordinatorRequest(key=group, key_type=0), FindCoordinatorResponse, FIND_COORDINATOR_VERSION)
     return not found.error_code and found.node_id != node
+
+
+def _is_listed(node: int, found: MetadataResponse) -> bool:
+    return any(broker.node_id == node for broker in found.brokers)
 
 
 def _metadata(other: Connection, names: Collection[str]) -> MetadataResponse:
