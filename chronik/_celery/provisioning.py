@@ -10,6 +10,9 @@ from chronik._celery.settings import Names, warn_once
 from chronik._jobs.client import provisioning
 from chronik._jobs.client.group_setup import COPIES_RECORD, DELIVERY_LIMIT, KEEPS_JOBS, REDELIVERY_BACKOFF, GroupSetup
 from chronik._jobs.client.provisioning import DEAD_LETTER_TOPIC, DEAD_LETTERS, MESSAGE_BYTES_MAX, UNREAD, request_topic
+from chronik._jobs.dead_letters import LETTER_HOLD
+from chronik._jobs.settings import KEEPS_FAILED
+from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, RefusedError, UnsupportedApiError, ignoring
 from chronik._kafka.errors import ErrorCode
@@ -22,6 +25,13 @@ _LOG = UNREAD | {"max.message.bytes": str(MESSAGE_BYTES_MAX)}
 _QUEUE = _LOG | {"segment.ms": RETENTION_MS}
 _MESSAGES = _LOG | {"retention.ms": "3600000", "segment.ms": "600000", "retention.bytes": str(256 << 20), "segment.bytes": str(64 << 20)}
 _BINDINGS = {"cleanup.policy": "compact"}
+_FAILED_TASKS = DEAD_LETTERS | {
+    "retention.ms": str(30 * 86_400_000),
+    "retention.bytes": str(1 << 30),
+    "segment.ms": RETENTION_MS,
+    "segment.bytes": str(64 << 20),
+}
+"""The dead-letter topic of a group that keeps failed tasks. Its limits delete open letters, too, so that a broken task cannot fill the disks."""
 _NEEDED = {"share.auto.offset.reset": "earliest"} | KEEPS_JOBS
 _PREFERRED = {DELIVERY_LIMIT: "7", REDELIVERY_BACKOFF: "1000", "share.partition.max.record.locks": "4000"}
 """Seven deliveries are six attempts, because the last one reports the failure."""
@@ -52,8 +62,13 @@ def ensure_group(client: Client, names: Names) -> None:
     group = GroupSetup(client, names.group)
     if not all(map(group.knows, _NEEDED)):
         raise UnsupportedApiError("these brokers cannot keep the tasks of Celery; it needs Chronik 0.3.0 or later")
+    begins_to_keep = _may_begin_to_keep(client, group)
+    if begins_to_keep or _keeps_in_own_topic(group):
+        provisioning.ensure_topic(client, group.dead_letters, partial(request_topic, partitions=1, config=_FAILED_TASKS))
     group.ensure_dead_letters()
     needed = group.differing(_NEEDED)
+    if begins_to_keep:
+        needed |= group.unset({KEEPS_FAILED: "true"})
     if not group.is_set(DEAD_LETTER_TOPIC):
         needed |= {DEAD_LETTER_TOPIC: group.dead_letters, COPIES_RECORD: "true"}
     is_new_to_this_version = not group.is_set(REDELIVERY_BACKOFF)
@@ -71,6 +86,28 @@ def ensure_group(client: Client, names: Names) -> None:
             raise
         else:
             warn_once(f"a requeued task comes back at once, and may have only four attempts; {error.message}")
+
+
+def _may_begin_to_keep(client: Client, group: GroupSetup) -> bool:
+    """Return whether the group is new, and can keep failed tasks within a bound. Each earlier worker has named its dead-letter topic."""
+    if not group.knows(KEEPS_FAILED) or group.is_set(KEEPS_FAILED) or group.is_set(DEAD_LETTER_TOPIC):
+        return False
+    with ignoring(*DENIED, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_CONFIG):  # the upgrade to 0.7.0 may not be finalized
+        topics.change_settings(client, "group", group.name, {KEEPS_FAILED: "true"}, validate_only=True)
+        return provisioning.find_topic(client, group.dead_letters) is None or _is_bounded(client, group.dead_letters)
+    return False
+
+
+def _is_bounded(client: Client, dead_letters: str) -> bool:
+    rows = {row["name"]: row for row in topics.settings(client, "topic", dead_letters)}
+    has_own_limit = rows["retention.bytes"]["changed"] and rows["retention.bytes"]["value"] != "-1"
+    return bool(has_own_limit and rows[LETTER_HOLD]["value"].lower() != "true")
+
+
+def _keeps_in_own_topic(group: GroupSetup) -> bool:
+    """Return whether the group already keeps failed tasks in the topic that workers create. It needs its bound again after it was deleted."""
+    is_named = group.is_set(DEAD_LETTER_TOPIC) and group.has_default_dead_letters
+    return is_named and group.knows(KEEPS_FAILED) and group.value(KEEPS_FAILED).lower() == "true"
 
 
 class Provisioner:

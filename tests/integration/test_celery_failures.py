@@ -42,6 +42,7 @@ def send_failing(shop, pool):
 @pytest.mark.parametrize("pool", POOLS)
 def test_failed_tasks_are_counted_by_name_and_exception_and_do_not_run_again(kafka, tmp_path, pool):
     with shop_with_results(kafka, tmp_path) as shop:
+        kafka.configure_group(shop.group, {KEEPS_FAILED: "false"})
         failing = send_failing(shop, pool)
         shop.start("one", pool, "--concurrency", "2", *ALONE)
         dead = Counter(exception for exception in failing.values() if exception.startswith((f"{REJECT} in bad.late", LOST_EARLY)))
