@@ -209,6 +209,16 @@ class GroupProblem(BaseModel):
     topic: str = ""
 
 
+class FailingTask(BaseModel):
+    """A task whose last `jobs` have all failed, since the time `since_ms`. `exception` is that of the last one. It is also among the problems."""
+
+    topic: str
+    task: str
+    exception: str
+    jobs: int
+    since_ms: int
+
+
 class GroupSummary(BaseModel):
     """`status`: ok, warning, failing, paused, rewound, stalled or stopped. `lag`: unread records. `lag_ms`: age of the oldest one.
 
@@ -224,6 +234,7 @@ class GroupSummary(BaseModel):
     open_letters: int = 0
     paused_topics: list[str] = []
     failing_topics: list[str] = []
+    failing_tasks: list[FailingTask] = []
     problems: list[GroupProblem] = []
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 WIDTHS = {"job": 300, "state": 10, "key": 40, "value": 70, "attempt": 12, "when": 60, "worker": 60, "exception": 100}
 """The columns of a list, with their most characters."""
 NOT_KEPT = "The FAILED tasks have no dead letter, and cannot be resent. Those that fail now are kept, and count as DEAD."
-COUNTS_RESTART = "The count begins again when a queue's leader restarts or changes."
+COUNTS_RESTART = "An exception is forgotten after a day without it."
 
 
 def unless_hidden(answer: Answer, hidden: list[str]) -> Answer:

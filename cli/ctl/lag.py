@@ -63,7 +63,7 @@ def lag(
     """Show how far consumer groups are behind.
 
     The worst come first. STATUS: ok, warning (newer records arrive faster), rewound, stalled (commits the same offset), stopped (commits nothing).
-    A queue can also be paused, or failing: it has open dead letters, or its jobs only fail.
+    A queue can also be paused, or failing: it has open dead letters, or its jobs or one of its tasks only fail.
     """
     admin = session.admin()
     found = admin.get("/admin/groups")

@@ -146,8 +146,19 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has {{ $value }} dead letters that are neither resent nor discarded"
           runbook: docs/operations/queues.md
+      # The exception is no label of the alert, because a task that alternates between two would never reach five minutes.
+      - alert: ChronikTaskAlwaysFails
+        expr: max by (group, topic, task) (chronik_share_failing_task_jobs)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Task {{ $labels.task }} of group {{ $labels.group }} has failed {{ $value }} times in a row
+            {{- with printf "chronik_share_failing_task_jobs{group=%q,topic=%q,task=%q}" $labels.group $labels.topic $labels.task | query -}}
+            , the last time with {{ . | first | label "exception" }}{{ end }}
+          runbook: docs/operations/queues.md
       - alert: ChronikJobsFailing
-        expr: max by (group) (chronik_consumer_status) == -1 unless max by (group) (chronik_share_open_letters) > 0
+        expr: max by (group) (chronik_consumer_status) == -1 unless max by (group) (chronik_share_open_letters) > 0 unless max by (group) (chronik_share_failing_task_jobs)
         for: 5m
         labels: {severity: warning}
         annotations:

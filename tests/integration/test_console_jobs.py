@@ -262,6 +262,7 @@ def test_failed_tasks_are_shown_and_then_kept(console, cluster, tmp_path):
         with started(tmp_path, url, sys.executable, "-c", f"import tasks\nfor to in {addresses}: tasks.send_receipt.delay(to)") as caller:
             assert caller.wait() == 0
 
+    run(cluster, "config set group celery.workers share.keep.failed.enable=false")
     with started(tmp_path, url, *worker):
         call("ada", "bob")
         wait_until("the failures", lambda: data(cluster, "jobs celery.workers")["failed"] == 2)
@@ -288,3 +289,18 @@ def test_failed_tasks_are_shown_and_then_kept(console, cluster, tmp_path):
         console.act("Resend", within=console.row("celery.celery:0:2"))
         wait_until("the task", (tmp_path / "eve").exists)
         assert not (tmp_path / "ada").exists()
+
+
+def test_a_task_that_always_fails_is_named_on_the_overview_and_the_page_of_its_group(console, cluster, tmp_path):
+    (tmp_path / "tasks.py").write_text(FAILING_TASKS.replace('name="shop.tasks.send_receipt"', 'name="<b>receipt", acks_late=True'))
+    url = f"chronik://{cluster.bootstrap.split(',')[0]}/broken"
+    worker = [sys.executable, "-m", "celery", "-A", "tasks", "worker", "--pool", "solo", "--without-mingle", "--without-gossip"]
+    caller = [sys.executable, "-c", "import tasks\nfor to in 'abcde': tasks.send_receipt.delay(to)"]
+    problem = "task <b>receipt in broken.celery has failed 5 times in a row, the last time with KeyError"
+    with started(tmp_path, url, *worker), started(tmp_path, url, *caller):
+        wait_until("the problem", lambda: problem in run(cluster, "group describe broken.workers"))
+        console.open("")
+        expect(console.row("broken.workers")).to_contain_text(problem)
+        console.photograph("overview failing task")
+        console.open("groups/broken.workers")
+        console.sees(problem.removeprefix("task"), "Next step: correct the task")

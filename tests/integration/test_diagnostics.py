@@ -73,7 +73,7 @@ def test_the_lag_of_every_group_is_known(cluster: ProcessCluster, groups: dict[s
     assert found["lag"] == 3 and found["lag_ms"] > 0
     assert [(one["lag"], one["lag_ms"] > 0) for one in found["partitions"]] == [(0, False), (0, False), (3, True)]
     assert [one["status"] for one in found["partitions"]][:2] == ["ok", "ok"]
-    of_queues = {"waiting": [], "open_letters": 0, "failing_topics": [], "paused_topics": [], "problems": []}
+    of_queues = {"waiting": [], "open_letters": 0, "failing_topics": [], "failing_tasks": [], "paused_topics": [], "problems": []}
     assert ask("lag")[-1] == {"group": "group/0", "state": "Empty", "status": "ok", "lag": 0, "lag_ms": 0, **of_queues}  # the worst come first
     texts = [node.get("/metrics")[1] for node in cluster.nodes.values()]
     reported = [

@@ -92,6 +92,34 @@ def test_a_schedule_without_a_success_by_its_deadline_fires_an_alert(success, de
     promtool("test", "rules", tmp_path / "tests.json")
 
 
+@pytest.mark.parametrize(
+    ("by_exception", "fires"),
+    [
+        ({"KeyError": "9x20"}, True),
+        ({"OSError": "9 stale " * 5, "KeyError": "_ 9 stale 9 stale 9 stale 9 stale 9 9"}, True),
+        ({"KeyError": "9x7 stale"}, False),
+    ],
+    ids=["one exception", "alternating exceptions", "has succeeded"],
+)
+def test_a_task_that_always_fails_fires_one_alert_with_its_exception(by_exception, fires, tmp_path):
+    name = 'chronik_share_failing_task_jobs{group="g",topic="jobs",task="shop.pay",exception="%s"}'
+    series = {name % exception: values.strip() for exception, values in by_exception.items()}
+    series['chronik_consumer_status{group="g"}'] = "-1x20" if fires else "-1x7 0x12"
+    labels = {"group": "g", "topic": "jobs", "task": "shop.pay", "severity": "warning"}
+    summary = "Task shop.pay of group g has failed 9 times in a row, the last time with KeyError"
+    alert = {"exp_labels": labels, "exp_annotations": {"summary": summary, "runbook": "docs/operations/queues.md"}}
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": one, "values": values} for one, values in series.items()],
+        "alert_rule_test": [
+            {"alertname": "ChronikTaskAlwaysFails", "eval_time": "10m", "exp_alerts": [alert] if fires else []},
+            {"alertname": "ChronikJobsFailing", "eval_time": "10m", "exp_alerts": []},
+        ],
+    }
+    (tmp_path / "tests.json").write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": [test]}))
+    promtool("test", "rules", tmp_path / "tests.json")
+
+
 def test_prometheus_accepts_configuration_and_rules() -> None:
     promtool("check", "config", DEPLOY / "prometheus" / "prometheus.yml")
 

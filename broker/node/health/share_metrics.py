@@ -75,10 +75,14 @@ def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:
     blocked: list[Sample] = []
     limited: list[Sample] = []
     letters: list[Sample] = []
+    failing: list[Sample] = []
     retrying: Counter[tuple[str, str]] = Counter()
     for group in groups:
         if group.history:  # only share groups have one
             letters.append(Sample({"group": group.group}, group.open_letters))
+        for task in group.failing_tasks:
+            labels = {"group": group.group, "topic": task.topic, "task": task.task, "exception": task.exception}
+            failing.append(Sample(labels, task.jobs))
         for one in group.waiting:
             sample = Sample({"group": group.group, "topic": one.topic, "reason": one.reason}, one.records)
             (limited if one.reason in CHOSEN_OBSTACLES else blocked).append(sample)
@@ -93,3 +97,4 @@ def waiting_metrics(groups: Iterable[GroupLag]) -> Iterator[Family]:
     samples = tuple(Sample({"group": group, "topic": topic}, count) for (group, topic), count in retrying.items())
     yield Family("chronik_share_retrying_records", GAUGE, "Jobs that have failed, and wait for their next attempt.", samples)
     yield Family("chronik_share_open_letters", GAUGE, "Dead letters that are neither resent nor discarded.", tuple(letters))
+    yield Family("chronik_share_failing_task_jobs", GAUGE, "Jobs in a row that have failed, of up to 20 tasks that always fail.", tuple(failing))

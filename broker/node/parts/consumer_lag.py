@@ -26,6 +26,7 @@ from broker.replicas.ends import End, PartitionEnds
 from broker.shares.base.problems import GroupProblem
 from broker.shares.base.topics import takes_letters
 from broker.shares.delivery.counts import JobCounts
+from broker.shares.reports.failing_tasks import FailingTask, failing_tasks
 from broker.shares.reports.position import Position
 from broker.shares.reports.runnable import runnable_jobs
 from broker.shares.reports.status import is_topic_of_schedule, status_of
@@ -93,6 +94,8 @@ class GroupLag(msgspec.Struct, frozen=True):
     failing_topics: tuple[str, ...] = ()
     problems: tuple[GroupProblem, ...] = ()
     history: tuple[Point, ...] = ()
+    failing_tasks: tuple[FailingTask, ...] = ()
+    """Each is also among the `problems`."""
 
 
 class _Watched(msgspec.Struct):
@@ -239,11 +242,14 @@ class ConsumerLag:
         trend.observe(positions, now_ms, self._wall_time_ms())
         failing = tuple(sorted({topic for topic, _ in positions if trend.is_failing(topic, now_ms)}))
         by_code = {one.code: one for position in positions.values() for one in position.problems}
-        lag = msgspec.structs.replace(lag, failing_topics=failing, problems=(*lag.problems, *by_code.values()), history=trend.points())
+        tasks = failing_tasks(positions, self._wall_time_ms())
+        problems = (*(one.problem(lag.group) for one in tasks), *lag.problems, *by_code.values())
+        lag = msgspec.structs.replace(lag, failing_topics=failing, failing_tasks=tasks, problems=problems, history=trend.points())
         if not (lag.open_letters or failing or lag.problems):
             return lag
         status = "failing" if is_finalized(self._image(), RELEASE_0_6) else "warning"  # the console of 0.5.0 knows no further status
-        partitions = (msgspec.structs.replace(one, status=status) if one.status == "ok" and one.topic in failing else one for one in lag.partitions)
+        topics = {*failing, *(one.topic for one in tasks)}
+        partitions = (msgspec.structs.replace(one, status=status) if one.status == "ok" and one.topic in topics else one for one in lag.partitions)
         return msgspec.structs.replace(lag, status=status if lag.status == "ok" else lag.status, partitions=tuple(partitions))
 
     def _judge_all(self, watched: list[_Watched], states: dict[str, str], found: Mapping[tuple[GroupId, int], End]) -> Steps[dict[str, GroupLag]]:

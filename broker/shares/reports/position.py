@@ -6,6 +6,7 @@ from itertools import islice
 
 import msgspec
 
+from broker.partition.share_failures import Streak
 from broker.shares.base.problems import GroupProblem
 from broker.shares.delivery.counts import JobCounts
 from broker.shares.delivery.partition_queues import PartitionQueues
@@ -17,6 +18,8 @@ STALLED_LOCKS = 2
 """A queue with work is stalled when it has not moved for so many times the duration of a lock."""
 HANGING_LOCKS = 20
 """While other jobs end, one counts as long-running after so many times that duration."""
+SUCCESSES_MAX = 2_000
+"""The partitions of a topic report the last successes of so many tasks together, and each at least one."""
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -48,6 +51,10 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """The jobs behind their key wait for this `Obstacle`."""
     beyond_slots: int = 0
     """So many due jobs could not begin now, because earlier ones would take the free slots of their keys."""
+    streaks: dict[str, Streak] = {}
+    """Failures of each task since its last success in this partition."""
+    successes: dict[str, int] = {}
+    """Time of the last success of recent tasks, which ends their streaks in the topic's other partitions."""
 
 
 def position_of(queue: Queue) -> Position:
@@ -59,6 +66,7 @@ def position_of(queue: Queue) -> Position:
     obstacle = _obstacle_of(queue)
     jobs, ready, end = queue.jobs(), ledger.ready(), partition.high_watermark
     now_ms, wall_ms = context.clock.now_ms(), context.wall_time_ms()
+    ledger.failures.forget_old(wall_ms)
     stalled_ms = STALLED_LOCKS * settings.lock_ms
     is_held_back = obstacle in (Obstacle.PAUSED, Obstacle.RATE_LIMIT)
     should_move = jobs.unfinished > jobs.resting and not is_held_back
@@ -82,7 +90,18 @@ def position_of(queue: Queue) -> Position:
         has_blocked_key=blocked_ms > stalled_ms + queue.call_timeout_ms,
         key_obstacle="" if queue.scheduler.rule is None else queue.scheduler.rule.obstacle,
         beyond_slots=_beyond_slots(queue, jobs, settings.locks_max),
+        streaks=dict(ledger.failures.streaks),
+        successes=_last_successes(queue),
     )
+
+
+def _last_successes(queue: Queue) -> dict[str, int]:
+    successes = queue.ledger.failures.successes
+    topic = queue.context.image().topics_by_id.get(queue.partition.topic_id)
+    if not successes or topic is None or len(topic.partitions) == 1:
+        return {}
+    count = max(SUCCESSES_MAX // len(topic.partitions), 1)
+    return dict(islice(reversed(successes.items()), count))
 
 
 def _beyond_slots(queue: Queue, jobs: JobCounts, locks_max: int) -> int:

@@ -80,6 +80,7 @@ def list_groups(visit: Reading, topic: Name | None = None) -> Response:
             row.update(_total(lag["partitions"] or [lag]), open_letters=lag.get("open_letters", 0))
             if row["type"] == "share":
                 row["status"] = queue_status(row["status"], row["lag_ms"], row["open_letters"])
+                row["problems"] = [one["reason"] for one in _visible_problems(visit, lag) if one.get("topic")]
         if is_stopped_schedule(row):
             row["status"] = "stopped"
     return answer({"groups": [row for row in rows if "lag" in row or not topic], "silent": silent})

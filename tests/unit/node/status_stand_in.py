@@ -23,6 +23,7 @@ from broker.replicas.retention import Deleted, TopicLogs
 from broker.settings import broker_settings
 from broker.settings.live import LiveSettings
 from broker.shares.delivery.counts import JobCounts
+from broker.shares.reports.failing_tasks import FailingTask
 from broker.shares.retention.held import Held
 from chronik._jobs.schedules import State
 from raft.api import ReplicaStatus
@@ -136,7 +137,8 @@ def run(node, role=Role.LEADER, leader=1, learners=frozenset()):
     lags = [PartitionLag("orders", number, 5, 9, 4, age_ms, "ok") for number, age_ms in ((0, 1500), (1, None))]
     watch = SimpleNamespace(groups={"billing": GroupLag("billing", "Stable", "stalled", 8, 1500, tuple(lags))})
     jobs = (PartitionLag("jobs", 0, 0, 5, 5, 0, "stopped", JobCounts(due=2, delayed=3)),)
-    watch.groups["mail"] = GroupLag("mail", "Empty", "stopped", 5, 0, jobs, (Waiting("jobs", "no_members", 2),))
+    failing = (FailingTask("jobs", "shop.pay", "KeyError", 7, 0),)
+    watch.groups["mail"] = GroupLag("mail", "Empty", "stopped", 5, 0, jobs, (Waiting("jobs", "no_members", 2),), failing_tasks=failing)
     watch.runnable = {"workers": {"orders": 1}}
     watch.schedules = {"schedule.report": State(3, "every 1 d", 1_700_006_400, succeeded_s=1_699_920_002)}
     watch.group_counts, watch.member_counts = {("consumer", "Stable"): 1}, {("consumer", "Stable"): 3}

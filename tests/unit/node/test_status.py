@@ -241,6 +241,7 @@ def test_documented_metrics_are_exported(node):
         'chronik_consumer_lag_seconds{group="billing",topic="orders"} 1.5',
         'chronik_share_pending_records{group="mail",state="delayed",topic="jobs"} 3.0',
         'chronik_share_failures_total{exception="KeyError in shop.pay",group="mail",topic="jobs"} 4.0',
+        'chronik_share_failing_task_jobs{exception="KeyError",group="mail",task="shop.pay",topic="jobs"} 7.0',
         'chronik_consumer_status{group="billing"} 3.0',
         'chronik_schedule_last_success_timestamp_seconds{group="schedule.report"} 1699920002.0',
         'chronik_request_latency_seconds_bucket{api="Produce",le="0.002047"} 1.0',

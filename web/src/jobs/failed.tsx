@@ -5,7 +5,7 @@ import { Action, DialogButton } from "../ui/forms";
 import { Notice } from "../ui/states";
 import { type Failure, nameOf, type Summary } from "./search";
 
-export const COUNTS_RESTART = "Failed tasks that are not kept are only counted since their queue's leader last restarted or changed.";
+export const COUNTS_RESTART = "Failed tasks that are not kept are only counted, until their exception has not occurred for a day.";
 
 /** The number of these tasks, which opens the traceback of the last one. */
 export function FailedCount({ failure: { exception, failed, last_failed } }: { failure: Failure }) {

@@ -6,7 +6,17 @@ import { Badge, Card, Page, type Tone } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, minor, numbers, Table } from "../ui/table";
 
-type Summary = { group: string; type: string; state: string; coordinator: number; status?: string; lag?: Long; lag_ms?: Long; open_letters?: number };
+type Summary = {
+  group: string;
+  type: string;
+  state: string;
+  coordinator: number;
+  status?: string;
+  lag?: Long;
+  lag_ms?: Long;
+  open_letters?: number;
+  problems?: string[];
+};
 
 export function GroupState({ state }: { state: string }) {
   if (state === "Empty") return <Badge>{state}</Badge>;
@@ -30,6 +40,11 @@ const COLUMNS: Column<Summary>[] = [
   minor(numbers("Dead jobs", (row) => (row.type === "share" ? row.open_letters : null))),
 ];
 
+const PROBLEM: Column<Summary> = {
+  title: "Problem",
+  show: ({ problems = [] }) => (problems.length > 1 ? `${problems[0]}, and ${problems.length - 1} more` : problems[0]),
+};
+
 /** For the overview; queues come first. It shows nothing while all groups are ok. */
 export function TroubledGroups() {
   const { data, error } = useApi<{ groups: Summary[] }>("groups");
@@ -42,12 +57,13 @@ export function TroubledGroups() {
   const rows = data?.groups.filter(({ status }) => status && status !== "ok") ?? [];
   rows.sort((one, other) => Number(other.type === "share") - Number(one.type === "share"));
   if (!rows.length) return null;
+  const columns = COLUMNS.filter(({ title }) => title !== "Coordinator" && title !== "State");
   return (
     <Card title="Groups that need attention">
       <div class="short">
         <Table
           rows={rows}
-          columns={COLUMNS.filter(({ title }) => title !== "Coordinator" && title !== "State")}
+          columns={rows.some((row) => row.problems?.length) ? [...columns, PROBLEM] : columns}
           id={(row) => row.group}
           open={(row) => go("groups", row.group)}
         />
