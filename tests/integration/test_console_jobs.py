@@ -304,3 +304,17 @@ def test_a_task_that_always_fails_is_named_on_the_overview_and_the_page_of_its_g
         console.photograph("overview failing task")
         console.open("groups/broken.workers")
         console.sees(problem.removeprefix("task"), "Next step: correct the task")
+
+
+def test_a_task_that_runs_is_told_from_one_that_is_only_fetched(console, cluster, tmp_path):
+    source = "import os, time, celery, chronik.celery\napp = celery.Celery(broker=os.environ['CHRONIK_URL'])\n"
+    (tmp_path / "tasks.py").write_text(source + "@app.task\ndef export():\n    while not os.path.exists('go'): time.sleep(0.05)\n")
+    url = f"chronik://{cluster.bootstrap.split(',')[0]}/busy"
+    worker = [sys.executable, "-m", "celery", "-A", "tasks", "worker", "--pool", "threads", "-c", "1", "--without-mingle", "--without-gossip"]
+    caller = [sys.executable, "-c", "import tasks\nfor _ in range(2): tasks.export.delay()"]
+    with started(tmp_path, url, *worker), started(tmp_path, url, *caller):
+        wait_until("the tasks", lambda: [job["has_begun"] for job in data(cluster, "jobs busy.workers --running")["jobs"]] == [True, False])
+        assert [line.split()[1] for line in run(cluster, "jobs busy.workers --running").splitlines()[1:]] == ["running", "fetched"]
+        console.open("groups/busy.workers/running")
+        expect(console.row("busy.celery:0:")).to_contain_text(["running", "fetched"])
+        (tmp_path / "go").touch()

@@ -10,8 +10,9 @@ import { attemptOf, type Facts, jobLink } from "./search";
 
 const TONES: Record<string, Tone> = { running: "accent", retrying: "warn", dying: "bad", dead: "bad", open: "bad" };
 
-export function StateBadge({ state }: { state: string }) {
-  return <Badge tone={TONES[state]}>{state}</Badge>;
+export function StateBadge({ state, job }: { state: string; job?: Facts }) {
+  const shown = job?.has_begun === false ? "fetched" : state;
+  return <Badge tone={TONES[shown]}>{shown}</Badge>;
 }
 
 function Time({ word, ms }: { word: string; ms: Long }) {
@@ -42,7 +43,7 @@ export function GroupStates(wanted: Place & { group?: string }) {
     return (
       <div key={group} class="field">
         <p>
-          <a href={job ? jobLink(group, job) : link("groups", group)}>{group}</a> <StateBadge state={state} /> {problem}
+          <a href={job ? jobLink(group, job) : link("groups", group)}>{group}</a> <StateBadge state={state} job={job} /> {problem}
           {job?.attempt && `attempt ${attemptOf(job)}, `}
           {job && <When group={group} job={job} />}
           {job?.worker && ` by ${job.worker}`}

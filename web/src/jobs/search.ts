@@ -24,6 +24,8 @@ export type Facts = Place & {
   since_ms: Long | null;
   blocked_by: Long | null;
   letter: Place | null;
+  /** False if its worker has only fetched it, and null if the worker does not tell. */
+  has_begun: boolean | null;
 };
 export type Job = Row & Facts;
 export type Filter = { group: string } & Partial<

@@ -71,7 +71,7 @@ function Rows({ group, jobs, mayAct, ...ticks }: { group: string; jobs: Job[]; m
   const opener = (job: Job) => (
     <button type="button" class="link" aria-expanded={isOpen(job)} onClick={() => toggle(job)}>
       {isOpen(job) ? <ChevronDown /> : <ChevronRight />}
-      <StateBadge state={job.state} />
+      <StateBadge state={job.state} job={job} />
     </button>
   );
   const actions = (job: Job) => (
