@@ -23,7 +23,7 @@ def kind_of(reason):
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo", *(["gevent"] if find_spec("gevent") else [])])
 def test_each_ending_settles_its_task(kafka, tmp_path, pool):
     with Shop(kafka, tmp_path, worker_lost_wait=0.1) as shop:
-        kafka.configure_group(shop.group, {"share.redelivery.backoff.ms": 0})
+        kafka.configure_group(shop.group, {"share.redelivery.backoff.ms": 0, "share.keep.failed.enable": "false"})
         for name in ENDINGS:
             shop.send("end", name, task_id=name)
         shop.send("end", "expired", expires=0.001)
