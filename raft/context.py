@@ -39,6 +39,7 @@ class Context:
         self.slack = Slack(DELAYS_PER_TICK)  # grows while our own ticks are late
         self.promises = Promises(disk, timing.election_timeout_min)
         self.pause_ms = 0  # length of a pause of this process that has just ended; the responses of that time may not be read yet
+        self.lease_version = 0  # increases when a group may have lost its lease, or the leader that it follows, and still has its role
         self.stopped = False
         self.limping = False  # the disk of this node is much slower than those of its peers, so they should win elections
         self.short_of_cpu = False  # background work on the disk waits, unless a flush needs it

@@ -25,7 +25,7 @@ from raft.declining import Declining
 from raft.elections import Elections
 from raft.flushing import Flushing
 from raft.group import GroupOwner, RaftGroup
-from raft.peer import FEW_PEERS, Timing
+from raft.peer import FEW_PEERS, NEVER, Timing
 from raft.post import Post
 from raft.receiving import Receiving
 from raft.sessions import Sessions
@@ -93,6 +93,7 @@ class Driver:
         self._tick_due_ms = 0
         self._timer = 0  # number of the timer that counts
         self._sleeping = False
+        self._promising: list[int] = []  # the peers whose promises still ran at the last call of `lease_version`
         self._first_commits: dict[GroupId, None] = {}  # groups whose followers wait only for the commit of a new leader's no-op
         self._waited_ms = min(settings.waited_ms, settings.timing.election_timeout_min * 3 // 4)  # the rest is for live leaders to connect
         self._old_leases_end_ms = self.clock.now_ms() - settings.waited_ms + settings.timing.lease
@@ -174,6 +175,18 @@ class Driver:
     def is_writing(self) -> bool:
         """Whether entries were written in the last moments. Not during many elections: most flushes are theirs, and no client waits for these."""
         return not self.flushing.at_rest and not self.elections.busy
+
+    def lease_version(self) -> int:
+        """Return a number that stays the same only while each lease holds that was valid at the last call, or its group reports a new role.
+
+        A lease rests on the promises of peers, which all groups share. So one call replaces a check of each group.
+        """
+        oldest_ms = self.clock.now_ms() - self._timing.lease
+        promising = [node for node, peer in self.peers.items() if peer.acked_ms != NEVER and peer.acked_ms + peer.lease_extra_ms > oldest_ms]
+        if promising != self._promising:
+            self._promising = promising
+            self.context.lease_version += 1
+        return self.context.lease_version
 
     def schedule_turn(self) -> None:
         self.context.schedule_turn()

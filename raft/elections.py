@@ -97,6 +97,7 @@ class Elections:
         if peer is not None:
             peer.following.discard(group.group_id)
             group.followed = None
+            self._context.lease_version += 1
 
     def leader_resigned(self, group: RaftGroup, term: int) -> None:
         """The followed peer no longer leads the group. A newer term has a candidate already, which gets a whole timeout.
@@ -122,6 +123,7 @@ class Elections:
         `notify`: the session continues. Notify the peer, or it would count our responses to late heartbeats as confirmations.
         """
         released, peer.following = sorted(peer.following), set()
+        self._context.lease_version += 1
         for group_id in released:
             group = self._groups.get(group_id)
             if group is not None:

@@ -347,6 +347,7 @@ class RaftGroup:
         refusal = self.core.transfer_leadership(target)
         if not refusal:
             context = self._context
+            context.lease_version += 1
             if not repeated:
                 timeout = context.timing.election_timeout_min + context.slack_ms()
                 context.timers.arm(self.group_id, TimerKind.TRANSFER, context.clock.now_ms() + timeout)

@@ -227,6 +227,7 @@ class Receiving:
             if group.group_id in peer.agreed:
                 group.watch_quorum()
                 del peer.agreed[group.group_id]
+                self._context.lease_version += 1
                 # It no longer follows us, perhaps because its files are damaged: reset its match index until it acknowledges again.
                 core.peer_reset(message.sender)
                 self._context.unsettled[group.group_id] = None

@@ -75,6 +75,7 @@ class Sessions:
             return
         peer.outgoing_reset(lane)
         peer.out[lane] = True
+        self._context.lease_version += 1
         if lane == Lane.CONTROL:
             self._announce(peer)
             self._post.repeat_news(peer)
@@ -113,6 +114,7 @@ class Sessions:
                 self._elections.watch_led_with(peer)
             peer.out[lane] = False
             peer.outgoing_reset(lane)
+            self._context.lease_version += 1
             if lane == Lane.DATA and peer.carried:
                 # Responses to the peer's appends may be lost with our session. Close the peer's session, so that it probes again.
                 peer.carried = False

@@ -13,7 +13,7 @@ from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
 from broker.serving.api import Api
 from broker.serving.broker import Broker
-from broker.serving.fetch_session import FetchSessionCache
+from broker.serving.fetch_sessions import FetchSessions
 from broker.serving.routes import route_of
 from broker.serving.services import Services
 from broker.settings import int_setting
@@ -36,8 +36,9 @@ def register_all(
     """Register all handlers at `dispatcher`. Returns the objects that they share. Without `budget`, memory is not limited. Without `sampler`, the
     phases of requests are counted without a clock."""
     slots = int_setting(broker.settings, "max.incremental.fetch.session.cache.slots")
-    sessions = FetchSessionCache(broker.clock.now_ms, new_session_id, slots)
     budget = budget if budget is not None else MemoryBudget(UNBOUNDED_BYTES)
-    services = Services(broker, dispatcher, TimerWheel(broker.clock), sessions, budget, sampler if sampler is not None else Sampler(lambda: 0))
+    wheel = TimerWheel(broker.clock)
+    sessions = FetchSessions(broker.clock.now_ms, new_session_id, slots, budget, wheel)
+    services = Services(broker, dispatcher, wheel, sessions, budget, sampler if sampler is not None else Sampler(lambda: 0))
     dispatcher.register(route_of(api, services) for api in SERVED_APIS.values())
     return services

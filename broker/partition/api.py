@@ -177,7 +177,10 @@ class Partition(Protocol):
         """Estimate the bytes between `offset` and the high watermark. Cheap; 0 = nothing to read."""
 
     def add_waiter(self, waiter: Callable[[], None]) -> None:
-        """Call `waiter` once, when the high watermark advances or leadership is lost."""
+        """Call `waiter` once, when a read could have another result: its offsets, its leader or its name change, or the replica goes away.
+
+        The end of a lease is the exception; see `Partitions.lease_version`.
+        """
 
     def remove_waiter(self, waiter: Callable[[], None]) -> None: ...
 
@@ -197,3 +200,6 @@ class Partitions(Protocol):
     def get(self, topic: str, partition: int) -> Partition | None: ...
 
     def get_by_id(self, topic_id: bytes, partition: int) -> Partition | None: ...
+
+    def lease_version(self) -> int:
+        """Return a number that differs from the last one if any replica may have stopped serving reads without calling its waiters."""

@@ -133,6 +133,7 @@ class Partition:
         self.topic = topic
         self._gate.rename(topic)
         self._preparer.rename(f"{topic}-{self.index}")
+        self.wake_fetches()
 
     def attach(self, group: Group) -> None:
         """Set the Raft group. Called once, after `restore`."""
@@ -147,14 +148,22 @@ class Partition:
     def close(self) -> None:
         """Release the cached entries, and all references to this partition that it has handed out. Call it after its group was closed."""
         self.survey.close()
+        self.wake_fetches()
         if self._context.read_cache is not None:
             self._context.read_cache.forget(self.group_id)
 
     def configure(self, config: TopicConfig) -> None:
         """Use `config` from the next request on."""
+        was_restoring = self._appender.config.restoring
         self._appender.config = config
         self._rolling.configure(config)
         self._context.check_retention(self.group_id)
+        if config.restoring != was_restoring:
+            self.wake_fetches()
+
+    def wake_fetches(self) -> None:
+        """Make all fetches read this partition again, and look it up again before that."""
+        self._waiters.wake()
 
     @property
     def config(self) -> TopicConfig:
@@ -281,6 +290,9 @@ class Partition:
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply committed entries; one step per batch. Raises InvariantError if they do not continue the log. Compaction may have removed batches."""
         before = self._marks.high_watermark
+        log_start_before = self._marks.log_start_offset
+        kept_before = self.kept
+        copy_before = self._appender.copy_state
         rolling = self._rolling
         self._group.log.segment_bytes = rolling.limit_bytes
         for entry in entries:
@@ -303,7 +315,8 @@ class Partition:
         self._appender.on_applied(self._applied_index)
         if self._commands.proposed:
             self._commands.answer(self._applied_index)
-        if self._marks.high_watermark > before:
+        has_moved = self._marks.high_watermark > before or self._marks.log_start_offset > log_start_before
+        if has_moved or self.kept is not kept_before or self._appender.copy_state is not copy_before:
             self._waiters.wake()
 
     def _apply_data(self, entry: Entry) -> None:

@@ -116,6 +116,9 @@ class Replicas:
     def get_by_id(self, topic_id: bytes, partition: int) -> Partition | None:
         return self.by_id.get(GroupId(topic_id + partition.to_bytes(4, "big", signed=True)))  # a client may ask for any number
 
+    def lease_version(self) -> int:
+        return self.driver.lease_version()
+
     # -- life -----------------------------------------------------------------------------------------------------
 
     def open_recovered(self, image: MetadataImage, generations: Mapping[GroupId, int] = MappingProxyType({})) -> None:
@@ -192,6 +195,7 @@ class Replicas:
         deleted = {*image.trash, *image.deleting}
         for group_id in [group_id for group_id in self.by_id if group_id[:16] in deleted]:
             partition = self.hidden[group_id] = self.by_id.pop(group_id)
+            partition.wake_fetches()
             name = (partition.topic, partition.index)
             if self.by_name.get(name) is partition:
                 del self.by_name[name]

@@ -37,13 +37,16 @@ class Authorizer:
     """One per node. Loop thread only. Use: `update` with each metadata image, `rights` for each request.
 
     `active`: whether ACLs are enforced. If not, nothing else is looked at.
+    `version` increases with each change of the rules, and `on_change` is then called.
     """
 
-    __slots__ = ("_clients", "_configured", "_rules", "_settings", "_stats", "active", "warn")
+    __slots__ = ("_clients", "_configured", "_rules", "_settings", "_stats", "active", "on_change", "version", "warn")
 
     def __init__(self, stats: NetworkStats, static: StaticSettings) -> None:
         self._configured = {name: format_value(static[name]) or "" for name in ACL_SETTINGS if name in static.configured}
         self.active = False
+        self.version = 0
+        self.on_change: Callable[[], None] | None = None
         self.warn: Callable[[str], None] = log.warning
         self._stats = stats
         self._rules = Rules({})
@@ -55,6 +58,9 @@ class Authorizer:
         settings = cluster_settings(image)
         if image.acls is not self._rules.acls or settings is not self._settings:
             self._replace_rules(image, settings)
+            self.version += 1
+            if self.on_change is not None:
+                self.on_change()
         self._report_unenforced(image)
 
     def _report_unenforced(self, image: MetadataImage) -> None:

@@ -1,195 +1,216 @@
-"""Fetch sessions (KIP-227): the broker stores the partitions that a client fetches; requests and responses then contain only changes.
+"""The partitions that one client fetches, and which of them have changed since its last response. Loop thread only (docs/adr/0162).
 
-Session epoch of a request: -1 = no session, end the named one; 0 = create a session, end the named one; above 0 = next request of an existing
-session. Time (ms) and session ids are passed in. Runs on the loop thread.
+A partition is either *due* or *quiet*. A fetch reads only the due ones. A partition is quiet if its last read had nothing to return, and
+all of this has stayed the same since:
+
+- the client's request for it, which `replace` and `update` compare;
+- the replica, which calls its waiters at each change;
+- the terms of the read, such as the client's rights, which `check_terms` compares.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Iterable, Sequence
+from typing import Final, Protocol
 
+from broker.network.request import ClientConnection
+from broker.partition.api import Partition, ReadResult
 from chronik._kafka.errors import ErrorCode
-from chronik._kafka.protocol.fetch import FetchedPartition, FetchPartition, FetchRequest
+from chronik._kafka.protocol.fetch import FetchedPartition, FetchPartition
 from chronik._kafka.protocol.produce import TopicKey
 
-FINAL_EPOCH: Final = -1
-INITIAL_EPOCH: Final = 0
 EPOCH_MAX: Final = 2**31 - 1
 NAME_BYTES_MAX: Final = 249
-"""Longest topic name. A request with a longer one gets no session, which would store up to 32 KB per name."""
+"""Longest topic name. A session with a longer one is not kept, because it would store up to 32 KB for each name."""
+
+
+class OpenFetch(Protocol):
+    """A request that uses a session, until it has its response."""
+
+    def wake(self) -> None:
+        """Read the due partitions soon."""
+
+    def refuse(self, error: ErrorCode) -> None:
+        """Respond with this error now."""
 
 
 class CachedPartition:
-    """One partition of a session: the client's last request for it, and the offsets of the last response."""
+    """One partition of a session, and a waiter of its replica."""
 
-    __slots__ = ("asked", "high_watermark", "log_start_offset")
+    __slots__ = ("_session", "asked", "high_watermark", "log_start_offset", "request_number", "response", "watched")
 
-    def __init__(self, asked: FetchPartition) -> None:
+    def __init__(self, session: FetchSession, asked: FetchPartition) -> None:
+        self._session = session
         self.asked = asked
+        self.watched: Partition | None = None
+        """The replica, from a read until its next change."""
         self.high_watermark = -1
         self.log_start_offset = -1
+        """The offsets in the last response."""
+        self.response: FetchedPartition | bytes = b""
+        """Its part of the response to a full request. That of a quiet partition is encoded, and stays for the next one."""
+        self.request_number = 0
+        """The last full request that has named it."""
 
-    def update(self, result: FetchedPartition) -> bool:
-        """Store the offsets of a result. Returns whether an incremental response must contain it, because the client does not know it yet."""
-        changed = bool(result.size) or result.error != 0 or result.preferred_replica >= 0
-        if result.high_watermark != self.high_watermark:
-            changed = True
-        if result.log_start_offset != self.log_start_offset:
-            changed = True
+    def __call__(self) -> None:
+        self.watched = None
+        session = self._session
+        session.due[self] = None
+        if session.fetch is not None:
+            session.fetch.wake()
+
+    def watch(self, partition: Partition) -> None:
+        """Call this before the read, so that no change after the read is missed."""
+        self.watched = partition
+        partition.add_waiter(self)
+
+    def stop_watching(self) -> None:
+        if self.watched is not None:
+            self.watched.remove_waiter(self)
+            self.watched = None
+
+    def note_result(self, result: ReadResult) -> bool:
+        """Store the offsets of a response. Returns whether an incremental response must contain the result."""
+        has_moved = result.high_watermark != self.high_watermark or result.log_start_offset != self.log_start_offset
         # After an error the next result is always sent, so that the client learns that the error is over.
         self.high_watermark = -1 if result.error else result.high_watermark
         self.log_start_offset = result.log_start_offset
-        return changed
+        return has_moved or result.size > 0 or result.error != 0 or result.preferred_replica >= 0
 
 
 class FetchSession:
-    """`epoch`: expected in the next request. `partitions`: in the order of reading; a partition that returned data moves to the end."""
+    """The state of one client's fetches. Every request has one; `FetchSessions` decides whether it outlives the request.
 
-    __slots__ = ("epoch", "last_used_ms", "partitions", "session_id", "uses_ids")
-
-    def __init__(self, session_id: int, uses_ids: bool, now_ms: int) -> None:
-        self.session_id = session_id
-        self.uses_ids = uses_ids
-        self.epoch = 1
-        self.last_used_ms = now_ms
-        self.partitions: OrderedDict[tuple[TopicKey, int], CachedPartition] = OrderedDict()
-
-    def advance(self) -> None:
-        self.epoch = self.epoch + 1 if self.epoch < EPOCH_MAX else 1
-
-    def update(self, request: FetchRequest) -> None:
-        """Apply the partitions that the request adds, changes and removes."""
-        for asked in request.partitions:
-            key = (asked.topic, asked.partition)
-            cached = self.partitions.get(key)
-            if cached is None:
-                self.partitions[key] = CachedPartition(asked)
-            else:
-                cached.asked = asked
-        for key in request.forgotten:
-            self.partitions.pop(key, None)
-
-
-class FetchContext:
-    """Partitions of one Fetch request, and the selection of results for its response. `session` None = without a session."""
-
-    __slots__ = ("error", "incremental", "partitions", "session", "session_id")
-
-    def __init__(
-        self, error: ErrorCode, partitions: Sequence[FetchPartition], session: FetchSession | None = None, incremental: bool = False
-    ) -> None:
-        self.error = error
-        self.partitions = partitions
-        self.session = session
-        self.session_id = session.session_id if session is not None else 0
-        self.incremental = incremental
-
-    def select(self, results: Sequence[FetchedPartition]) -> list[tuple[TopicKey, list[FetchedPartition]]]:
-        """Select the results (in the order of `partitions`) for the response, grouped by topic, and store their offsets in the session."""
-        session = self.session
-        topics: list[tuple[TopicKey, list[FetchedPartition]]] = []
-        last: TopicKey | None = None
-        for asked, result in zip(self.partitions, results, strict=True):
-            if session is not None:
-                key = (asked.topic, asked.partition)
-                cached = session.partitions.get(key)
-                if cached is not None:
-                    changed = cached.update(result)
-                    if result.size:
-                        session.partitions.move_to_end(key)
-                    if self.incremental and not changed:
-                        continue
-            if asked.topic != last:
-                last = asked.topic
-                topics.append((last, []))
-            topics[-1][1].append(result)
-        return topics
-
-
-class FetchSessionCache:
-    """All sessions of the node: at most `slots`, with at most `partitions_max` partitions in total.
-
-    A full cache evicts the least recently used session if it was idle for `eviction_ms`. Otherwise it creates none, and the client sends full
-    requests. Invariant: `_sessions` is in the order of last use; `_partitions` is the sum over all sessions.
+    Invariant: each partition is in `due`, or is a waiter of its replica.
     """
 
-    __slots__ = ("_eviction_ms", "_new_id", "_now_ms", "_partitions", "_partitions_max", "_sessions", "_slots")
+    __slots__ = (
+        "_request_number",
+        "_terms",
+        "checked_size",
+        "connection",
+        "counted_bytes",
+        "due",
+        "epoch",
+        "fetch",
+        "is_kept",
+        "last_used_ms",
+        "listed",
+        "may_be_kept",
+        "partitions",
+        "session_id",
+        "uses_ids",
+    )
 
-    def __init__(
-        self, now_ms: Callable[[], int], new_id: Callable[[], int], slots: int = 1000, eviction_ms: int = 120_000, partitions_max: int = 200_000
-    ) -> None:
-        """`new_id()` returns an unpredictable number from 1 to 2^31-1."""
-        self._now_ms = now_ms
-        self._new_id = new_id
-        self._slots = slots
-        self._eviction_ms = eviction_ms
-        self._partitions_max = partitions_max
-        self._partitions = 0
-        self._sessions: OrderedDict[int, FetchSession] = OrderedDict()
-
-    def __len__(self) -> int:
-        return len(self._sessions)
-
-    def __bool__(self) -> bool:
-        return bool(self._sessions)
+    def __init__(self, connection: ClientConnection, uses_ids: bool) -> None:
+        self.connection = connection
+        self.uses_ids = uses_ids
+        self.session_id = 0
+        """The id by which the client names it (KIP-227), or 0."""
+        self.epoch = 1
+        """The epoch of the next request."""
+        self.partitions: dict[tuple[TopicKey, int], CachedPartition] = {}
+        self.listed: list[CachedPartition] | None = None
+        """The partitions of a full request, in its order. None for an incremental request."""
+        self.due: dict[CachedPartition, None] = {}
+        """In the order of reading."""
+        self.fetch: OpenFetch | None = None
+        self.may_be_kept = True
+        self.is_kept = False
+        self.last_used_ms = 0
+        self.counted_bytes = 0
+        """Its part of the memory budget."""
+        self.checked_size = 0
+        """The largest size that was compared with the cluster's partitions."""
+        self._request_number = 0
+        self._terms: tuple[object, ...] = ()
 
     @property
-    def partitions(self) -> int:
-        return self._partitions
+    def size(self) -> int:
+        return len(self.partitions) if self.listed is None else len(self.listed)
 
-    def open(self, request: FetchRequest, uses_ids: bool) -> FetchContext:
-        """Find or create the session of `request`; the context has an error if the session is unknown."""
-        session_id, epoch = request.session_id, request.session_epoch
-        if epoch in (FINAL_EPOCH, INITIAL_EPOCH):
-            if session_id:
-                self.remove(session_id)
-            if epoch == FINAL_EPOCH:
-                return FetchContext(ErrorCode.NONE, request.partitions)
-            return FetchContext(ErrorCode.NONE, request.partitions, self._make(request, uses_ids))
-        session = self._sessions.get(session_id)
-        if session is None:
-            return FetchContext(ErrorCode.FETCH_SESSION_ID_NOT_FOUND, ())
-        if epoch != session.epoch:
-            return FetchContext(ErrorCode.INVALID_FETCH_SESSION_EPOCH, ())
-        if uses_ids != session.uses_ids:
-            return FetchContext(ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR, ())
-        before = len(session.partitions)
-        session.update(request)
-        self._partitions += len(session.partitions) - before
-        if not session.partitions or self._partitions > self._partitions_max or _has_long_name(request):
-            empty = not session.partitions
-            self.remove(session_id)
-            return FetchContext(ErrorCode.NONE if empty else ErrorCode.FETCH_SESSION_ID_NOT_FOUND, ())
-        session.advance()
-        session.last_used_ms = self._now_ms()
-        self._sessions.move_to_end(session_id)
-        return FetchContext(ErrorCode.NONE, [cached.asked for cached in session.partitions.values()], session, incremental=True)
+    def replace(self, partitions: Sequence[FetchPartition]) -> None:
+        """Apply a full request. A partition that it names twice is read twice."""
+        self._request_number += 1
+        number = self._request_number
+        listed: list[CachedPartition] = []
+        repeats = 0
+        for asked in partitions:
+            known = self.partitions.get((asked.topic, asked.partition))
+            if known is not None and known.request_number == number:
+                cached = CachedPartition(self, asked)
+                self.due[cached] = None
+                self.may_be_kept = False
+                repeats += 1
+            else:
+                cached = self._ask(known, asked)
+                cached.request_number = number
+            listed.append(cached)
+        self.listed = listed
+        if len(self.partitions) > len(listed) - repeats:
+            for key in [key for key, one in self.partitions.items() if one.request_number != number]:
+                self._forget(key)
 
-    def _make(self, request: FetchRequest, uses_ids: bool) -> FetchSession | None:
-        now_ms = self._now_ms()
-        if self._slots <= 0 or self._partitions + len(request.partitions) > self._partitions_max or _has_long_name(request):
-            return None
-        if len(self._sessions) >= self._slots:
-            oldest = next(iter(self._sessions.values()))
-            if now_ms - oldest.last_used_ms < self._eviction_ms:
-                return None
-            self.remove(oldest.session_id)
-        session_id = self._new_id()
-        while session_id in self._sessions:
-            session_id = self._new_id()
-        session = FetchSession(session_id, uses_ids, now_ms)
-        session.update(request)
-        self._partitions += len(session.partitions)
-        self._sessions[session_id] = session
-        return session
+    def update(self, partitions: Sequence[FetchPartition], forgotten: Sequence[tuple[TopicKey, int]]) -> None:
+        """Apply an incremental request."""
+        self.listed = None
+        self.epoch = self.epoch + 1 if self.epoch < EPOCH_MAX else 1
+        for asked in partitions:
+            self._ask(self.partitions.get((asked.topic, asked.partition)), asked)
+        for key in forgotten:
+            self._forget(key)
 
-    def remove(self, session_id: int) -> None:
-        session = self._sessions.pop(session_id, None)
-        if session is not None:
-            self._partitions -= len(session.partitions)
+    def _ask(self, cached: CachedPartition | None, asked: FetchPartition) -> CachedPartition:
+        """Store the client's request for a partition. It is due if it is new or different."""
+        if cached is None:
+            cached = CachedPartition(self, asked)
+            self.partitions[asked.topic, asked.partition] = cached
+            self.due[cached] = None
+            self.may_be_kept &= len(asked.topic) <= NAME_BYTES_MAX
+        elif not cached.asked.reads_like(asked):
+            cached.asked = asked
+            self.due[cached] = None
+        return cached
 
+    def _forget(self, key: tuple[TopicKey, int]) -> None:
+        cached = self.partitions.pop(key, None)
+        if cached is not None:
+            cached.stop_watching()
+            self.due.pop(cached, None)
 
-def _has_long_name(request: FetchRequest) -> bool:
-    return any(len(asked.topic) > NAME_BYTES_MAX for asked in request.partitions)
+    def check_terms(self, terms: tuple[object, ...]) -> None:
+        """Make all partitions due if something has changed that decides their results, and that no replica reports."""
+        if terms != self._terms:
+            self._terms = terms
+            for cached in self.partitions.values():
+                self.due[cached] = None
+
+    def forget_terms(self) -> None:
+        """Make the next request read all partitions."""
+        self._terms = ()
+
+    def settle(self, cached: CachedPartition, result: ReadResult, read_committed: bool) -> bool:
+        """Call this for each result of a response. Returns whether the partition is quiet now.
+
+        One that has returned records goes behind all others that are due, so that a busy partition starves none.
+        """
+        if result.size:
+            del self.due[cached]
+            self.due[cached] = None
+            return False
+        end_offset = result.last_stable_offset if read_committed else result.high_watermark
+        is_at_end = not result.error and result.preferred_replica < 0 and cached.asked.fetch_offset >= end_offset
+        has_changed_since = cached.watched is None
+        if is_at_end and not has_changed_since:
+            del self.due[cached]
+            return True
+        return False
+
+    def close(self) -> None:
+        """Remove all waiters, and break the cycles of references."""
+        everything: Iterable[CachedPartition] = self.partitions.values() if self.listed is None else self.listed
+        for cached in everything:
+            cached.stop_watching()
+        self.partitions = {}
+        self.listed = None
+        self.due = {}

@@ -20,7 +20,7 @@ RETURN_MS = 1_000
 class NearestReads:
     """Reads the partitions of one Fetch request. `near`: the brokers in the client's rack."""
 
-    __slots__ = ("_connection", "_leaders", "_near", "_node_id", "_services")
+    __slots__ = ("_connection", "_leaders", "_near", "_node_id", "_services", "has_kept_client")
 
     def __init__(self, services: Services, connection: ClientConnection, near: set[int]) -> None:
         self._connection = connection
@@ -28,6 +28,12 @@ class NearestReads:
         self._node_id = services.broker.node_id
         self._near = near
         self._services = services
+        self.has_kept_client = False
+        """Whether it has served a partition that a later request may be sent away for, although nothing changes but the time."""
+
+    def terms(self) -> tuple[set[int], int]:
+        """Return what decides, apart from the replica, where a partition is read."""
+        return self._near, self._leaders.version
 
     def read(
         self, partition: Partition, asked: FetchPartition, max_bytes: int, read_committed: bool, min_one: bool, done: Callable[[ReadResult], None]
@@ -40,6 +46,7 @@ class NearestReads:
         may_leave = bool(in_sync) and not self._has_just_returned(partition.group_id)
         redirection = partition.redirect(offset, epoch, in_sync) if may_leave else None
         if redirection is None:
+            self.has_kept_client |= bool(in_sync)
             partition.read(offset, max_bytes, epoch, read_committed, min_one, done)
             return
         if self._connection.redirected is None:

@@ -16,7 +16,7 @@ from broker.serving.authentication import Authentication
 from broker.serving.authorization import Authorizer
 from broker.serving.broker import Broker
 from broker.serving.codec_thread import CodecThread
-from broker.serving.fetch_session import FetchSessionCache
+from broker.serving.fetch_sessions import FetchSessions
 from broker.serving.loggers import BrokerLoggers
 from broker.serving.long_responses import LongResponses
 from broker.serving.telemetry.store import ClientMetrics
@@ -36,7 +36,7 @@ PARTITION_BYTES_MAX: Final = 300
 
 
 class Services:
-    """Passed to every handler. `dispatcher`: for ApiVersions. Memory accounts of Fetch: `reading` for records, `open_fetches` for its state."""
+    """Passed to every handler. `dispatcher`: for ApiVersions. `reading`: the memory account of the records that fetches have read."""
 
     __slots__ = (
         "_hosts",
@@ -48,7 +48,6 @@ class Services:
         "dispatcher",
         "loggers",
         "long_responses",
-        "open_fetches",
         "reading",
         "sampler",
         "sessions",
@@ -58,7 +57,7 @@ class Services:
     )
 
     def __init__(
-        self, broker: Broker, dispatcher: Dispatcher, wheel: TimerWheel, sessions: FetchSessionCache, budget: MemoryBudget, sampler: Sampler
+        self, broker: Broker, dispatcher: Dispatcher, wheel: TimerWheel, sessions: FetchSessions, budget: MemoryBudget, sampler: Sampler
     ) -> None:
         self.broker = broker
         self.dispatcher = dispatcher
@@ -68,6 +67,7 @@ class Services:
         self.sampler = sampler
         self.authentication = Authentication(broker, dispatcher)
         self.authorizer = Authorizer(dispatcher.stats, broker.static_settings)
+        self.authorizer.on_change = sessions.wake_all
         self.throttling = Throttling(broker, dispatcher)
         self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.loggers = BrokerLoggers(broker.node_id)
@@ -75,7 +75,6 @@ class Services:
         self.client_metrics = ClientMetrics(broker.clock.now_ms)
         dispatcher.stats.pushed_by_clients = self.client_metrics.families
         self.reading = budget.account("fetches")
-        self.open_fetches = budget.account("open fetches")
         self._hosts: dict[str, tuple[Mapping[int, BrokerImage], ClientHosts]] = {}  # by listener, with the brokers that they were made of
 
     def topic(self, key: TopicKey) -> TopicImage | None:

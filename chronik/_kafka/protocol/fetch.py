@@ -1,4 +1,4 @@
-"""Codec of Fetch (key 1), versions 4-18. Written by hand: requests are plain tuples, and responses are lists of buffers that include the record
+"""Codec of Fetch (key 1), versions 4-18. Written by hand: requests are plain objects, and responses are lists of buffers that include the record
 batches without copying them.
 
 The topic key is its name (`str`) up to v12 and its id (16 `bytes`) from v13 on. Pure: no I/O, no clock. Malformed bytes raise ProtocolError.
@@ -31,12 +31,22 @@ _unpack_head_v15: Final[Callable[[bytes, int], tuple[int, int, int, int, int, in
 _unpack_partition_v12: Final[Callable[[bytes, int], tuple[int, int, int, int, int, int]]] = Struct(">iiqiqi").unpack_from
 
 
-class FetchPartition(NamedTuple):
-    topic: TopicKey
-    partition: int
-    current_leader_epoch: int  # -1: no check
-    fetch_offset: int
-    max_bytes: int
+class FetchPartition:
+    """The request for one partition. `current_leader_epoch` -1: no check. Compiled code makes such an object much faster than a named tuple."""
+
+    __slots__ = ("current_leader_epoch", "fetch_offset", "max_bytes", "partition", "topic")
+
+    def __init__(self, topic: TopicKey, partition: int, current_leader_epoch: int, fetch_offset: int, max_bytes: int) -> None:
+        self.topic = topic
+        self.partition = partition
+        self.current_leader_epoch = current_leader_epoch
+        self.fetch_offset = fetch_offset
+        self.max_bytes = max_bytes
+
+    def reads_like(self, other: FetchPartition) -> bool:
+        """Compare it with another request for the same partition."""
+        has_same_position = self.fetch_offset == other.fetch_offset and self.current_leader_epoch == other.current_leader_epoch
+        return has_same_position and self.max_bytes == other.max_bytes
 
 
 class FetchRequest(NamedTuple):
@@ -227,13 +237,13 @@ def encode_fetch_response(
     version: int,
     error: int,
     session_id: int,
-    topics: Sequence[tuple[TopicKey, Sequence[FetchedPartition]]],
+    topics: Sequence[tuple[TopicKey, Sequence[FetchedPartition | bytes]]],
     endpoints: Sequence[Endpoint] = (),
     throttle_time_ms: int = 0,
 ) -> tuple[list[Buffer], int]:
     """Return the response body as buffers, and their total size. The partitions' chunks are included without copying.
 
-    `endpoints` are sent from v16 on, the current leader of a partition from v12 on.
+    `endpoints` are sent from v16 on, the current leader of a partition from v12 on. Bytes in place of a partition are from `encode_quiet_partition`.
     """
     flexible = version >= 12
     parts: list[Buffer] = []
@@ -251,6 +261,9 @@ def encode_fetch_response(
             out += legacy_string(key if isinstance(key, str) else "")
             out += _I32.pack(len(results))
         for result in results:
+            if isinstance(result, bytes):
+                out += result
+                continue
             _encode_partition_head(out, version, result)
             if result.size:
                 size += len(out) + result.size
@@ -267,6 +280,15 @@ def encode_fetch_response(
         parts.append(out)
         size += len(out)
     return parts, size
+
+
+def encode_quiet_partition(version: int, result: FetchedPartition) -> bytes:
+    """Encode a result that has neither records nor an error, so that later responses can repeat it."""
+    out = bytearray()
+    _encode_partition_head(out, version, result)
+    if version >= 12:
+        out.append(0)
+    return bytes(out)
 
 
 def _encode_partition_head(out: bytearray, version: int, result: FetchedPartition) -> None:

@@ -197,6 +197,10 @@ class FakePartitions:
     def __init__(self) -> None:
         self.by_name: dict[tuple[str, int], FakePartition] = {}
         self.by_id: dict[tuple[bytes, int], FakePartition] = {}
+        self.leases = 0
+
+    def lease_version(self) -> int:
+        return self.leases
 
     def add(self, partition: FakePartition) -> None:
         self.by_name[(partition.topic, partition.index)] = partition

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from broker.handlers import fetch
 from broker.partition.api import CHUNKS_MAX, SLOW, ReadResult
+from broker.serving import fetch_pass
+from broker.serving.fetch_sessions import LINGER_MS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchResponse, ForgottenTopic
 from tests.unit.handlers.fakes import Client, World, batch, decode_answer
@@ -59,6 +60,7 @@ def test_an_empty_fetch_waits_for_new_records(world: World) -> None:
     stored = put(log(world, 1), b"late")
     response = decode_answer(client.answers()[0], sent, FetchResponse, 12)
     assert flat(response) == [("events", 0, 0, b""), ("events", 1, 0, stored[0])]
+    world.clock.advance(2 * LINGER_MS + 20)
     assert log(world, 0).waiters == log(world, 1).waiters == []
     assert len(world.services.wheel) == 0
 
@@ -94,6 +96,7 @@ def test_after_max_wait_ms_the_available_records_are_returned(world: World, min_
     world.clock.advance(40)
     records = flat(decode_answer(client.answers()[0], sent, FetchResponse, 12))[0][3]
     assert records == b"".join(log(world).batches)
+    world.clock.advance(2 * LINGER_MS + 20)
     assert log(world).waiters == []
 
 
@@ -162,7 +165,7 @@ def test_an_unexpected_error_releases_the_memory_of_running_reads(world: World, 
         raise KeyError("a bug")
 
     if many:
-        monkeypatch.setattr(fetch, "PARTITIONS_PER_TURN", 1)
+        monkeypatch.setattr(fetch_pass, "PARTITIONS_PER_TURN", 1)
     put(log(world), b"a")
     log(world).from_disk = True
     monkeypatch.setattr(log(world, 1), "read", fail)
@@ -181,6 +184,7 @@ def test_a_disconnect_releases_the_request(world: World) -> None:
     assert log(world).waiters
     client.connection.connection_lost(None)
     assert log(world).waiters == []
+    world.clock.advance(LINGER_MS + 20)
     assert len(world.services.wheel) == 0
 
 
@@ -233,7 +237,7 @@ class TestSessions:
         forgotten = [ForgottenTopic(topic="events", partitions=[0])]
         response = client.call(request(session_id=session, session_epoch=1, forgotten_topics_data=forgotten), FetchResponse, 12)
         assert (response.error_code, response.session_id) == (0, 0)
-        assert len(world.services.sessions) == 0
+        assert len([one for one in world.services.sessions.kept() if one.session_id]) == 0
 
     def test_partitions_take_turns_when_the_response_is_small(self, world: World) -> None:
         client = world.client()
@@ -249,7 +253,7 @@ class TestSessions:
     def test_the_first_response_after_an_error_contains_the_partition(self, world: World) -> None:
         client = world.client()
         session = self.open(client, ("events", 0, 0))
-        log(world).leads = False
+        log(world).lose_leadership()
         assert flat(client.call(request(session_id=session, session_epoch=1), FetchResponse, 12))[0][2] == ErrorCode.NOT_LEADER_OR_FOLLOWER
         log(world).leads = True
         assert flat(client.call(request(session_id=session, session_epoch=2), FetchResponse, 12))[0][2] == 0
@@ -274,7 +278,7 @@ class TestSessions:
         client = world.client()
         session = self.open(client, ("events", 0, 0))
         response = client.call(request(("events", 0, 0), session_id=session, session_epoch=epoch), FetchResponse, 12)
-        assert len(world.services.sessions) == (1 if epoch == 0 else 0)
+        assert len([one for one in world.services.sessions.kept() if one.session_id]) == (1 if epoch == 0 else 0)
         assert response.session_id != session
         assert client.call(request(session_id=session, session_epoch=1), FetchResponse, 12).error_code == ErrorCode.FETCH_SESSION_ID_NOT_FOUND
 
@@ -289,7 +293,7 @@ def test_a_fetch_does_not_fill_the_queue_of_the_disk(world: World) -> None:
     client = world.client()
     sent = client.send(1, 12, request(*(("wide", index, 0) for index in range(50)), max_wait_ms=500).encode(12))
     while reads := [partition.disk for partition in partitions if partition.disk]:
-        assert len(reads) <= fetch.DISK_READS_MAX and not client.answers()
+        assert len(reads) <= fetch_pass.DISK_READS_MAX and not client.answers()
         reads[0].pop()()
         world.clock.turn()
     response = decode_answer(client.answers()[0], sent, FetchResponse, 12)

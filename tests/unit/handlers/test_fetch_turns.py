@@ -8,10 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from broker.handlers.fetch import COPIED_BYTES, NO_ROOM_MS, PARTITION_BYTES, PARTITIONS_PER_TURN, READING_NS_MAX
+from broker.handlers.fetch import NO_ROOM_MS
 from broker.network.connection import AROUND_NS
 from broker.network.turns import TURN_NS
 from broker.partition.api import CHUNKS_MAX, ReadResult
+from broker.serving.fetch_pass import COPIED_BYTES, PARTITIONS_PER_TURN, READING_NS_MAX
+from broker.serving.fetch_sessions import PARTITION_BYTES
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchResponse
 from tests.unit.handlers.fakes import Client, World, decode_answer
@@ -79,7 +81,7 @@ def test_an_error_in_a_later_turn_releases_what_was_gathered(world: World, monke
     client = world.client()
     client.send(1, 8, request(*[("events", 0, 0)] * 2 * PARTITIONS_PER_TURN).encode(8))
     monkeypatch.setattr(world.services, "authorizer", SimpleNamespace(active=True))
-    assert client.answers() and not world.services.reading.used_bytes and not world.services.open_fetches.used_bytes
+    assert client.answers() and not world.services.reading.used_bytes and not world.services.budget.account("open fetches").used_bytes
 
 
 def ask_for(world: World, partitions: int, index: int = 1) -> tuple[Client, int]:
@@ -99,14 +101,14 @@ def test_requests_that_wait_leave_room_for_the_state_of_those_that_find_records(
     for _ in range(30):
         idle.append(ask_for(world, 1_000))
         world.clock.turn()
-    assert world.services.open_fetches.used_bytes == 5 * 1_000 * PARTITION_BYTES and not partitions_in_responses(idle)
+    assert world.services.budget.account("open fetches").used_bytes == 5 * 1_000 * PARTITION_BYTES and not partitions_in_responses(idle)
     put(log(world), b"a")
     assert partitions_in_responses([ask_for(world, 1_000, 0)]) == [1_000]
     world.clock.advance(NO_ROOM_MS + 10)
     assert partitions_in_responses(idle) == [1_000] * 25
     for client, _ in idle:
         client.connection.connection_lost(None)
-    assert not world.services.open_fetches.used_bytes
+    assert not world.services.budget.account("open fetches").used_bytes
 
 
 @pytest.mark.slow
@@ -115,7 +117,7 @@ def test_the_state_of_requests_that_read_is_limited_and_excludes_no_smaller_ones
     put(log(world), b"a")
     log(world).from_disk = True
     asked = [ask_for(world, partitions, 0) for partitions in (*[1_000] * 30, 100)]
-    assert world.services.open_fetches.used_bytes == 10_100 * PARTITION_BYTES
+    assert world.services.budget.account("open fetches").used_bytes == 10_100 * PARTITION_BYTES
     world.clock.advance(NO_ROOM_MS + 10)
     assert partitions_in_responses(asked) == [0] * 20
 

@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from broker.handlers.fetch import GRANTED_BYTES, UNSENT_BYTES
 from broker.partition.api import ReadResult
+from broker.serving.fetch_pass import GRANTED_BYTES, UNSENT_BYTES
 from chronik._kafka.errors import ErrorCode
 from tests.unit.handlers.fetching import log, put, request
 

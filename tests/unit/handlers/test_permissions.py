@@ -237,7 +237,7 @@ def test_a_waiting_fetch_gets_no_records_after_its_right_was_withdrawn() -> None
 
 def test_rights_to_many_partitions_are_checked_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else one Fetch request could hold the event loop, in each pass again."""
-    monkeypatch.setattr("broker.handlers.fetch.PARTITIONS_PER_TURN", 1)
+    monkeypatch.setattr("broker.serving.fetch_pass.PARTITIONS_PER_TURN", 1)
     asked: list[str] = []
     monkeypatch.setattr(Rights, "may", lambda _self, _operation, _resource, name: bool(asked.append(name)))
     world = world_with()

@@ -8,10 +8,11 @@ from collections.abc import Callable
 import pytest
 
 from broker.handlers import metadata
-from broker.handlers.fetch import PARTITIONS_PER_TURN
 from broker.handlers.produce import PARTITIONS_PER_TURN as APPENDED_PER_TURN
 from broker.memory import MemoryBudget
 from broker.partition.api import AppendResult, ReadResult
+from broker.serving.fetch_pass import PARTITIONS_PER_TURN
+from broker.serving.fetch_sessions import LINGER_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol import produce as produce_codec
 from chronik._kafka.protocol._generated.alter_configs import AlterableConfig, AlterConfigsRequest, AlterConfigsResource, AlterConfigsResponse
@@ -130,7 +131,9 @@ def test_an_error_of_a_waiting_fetch_is_returned_to_the_client(world: World) -> 
     partition.read = None  # type: ignore[assignment, method-assign]
     partition.wake()
     assert error_of(client, sent) == ErrorCode.UNKNOWN_SERVER_ERROR
-    assert not partition.waiters and not len(world.services.wheel)
+    assert not partition.waiters
+    world.clock.advance(LINGER_MS + 20)
+    assert not len(world.services.wheel)
 
 
 def test_an_encoding_error_of_one_produce_response_does_not_affect_others(world: World) -> None:
@@ -154,6 +157,7 @@ def test_a_fetch_of_many_partitions_is_spread_over_several_loop_turns(world: Wor
     assert sum(partition.reads for partition in partitions) == PARTITIONS_PER_TURN
     response = decode_answer(client.answers()[0], sent, FetchResponse, 12)
     assert [part.error_code for part in response.responses[0].partitions] == [0] * count
+    client = world.client()
     client.send(1, 12, fetch(range(count), topic="wide").encode(12))
     client.connection.connection_lost(None)
     world.clock.turn()
@@ -199,7 +203,7 @@ def test_small_requests_cannot_collect_partitions_in_a_fetch_session(world: Worl
     more = fetch(range(PARTITIONS_FREE, 2 * PARTITIONS_FREE), epoch=1)
     more.session_id = session_id
     assert client.call(more, FetchResponse, 12).error_code == ErrorCode.INVALID_REQUEST
-    assert world.services.sessions.partitions == 0
+    assert not world.services.sessions.kept()
 
 
 def test_new_records_wake_large_fetches_in_turn(world: World) -> None:

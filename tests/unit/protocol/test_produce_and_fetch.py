@@ -171,7 +171,7 @@ def test_fetch_request(request_: gf.FetchRequest, version: int, prefix: bytes) -
     assert got.max_wait_ms == request_.max_wait_ms
     assert (got.min_bytes, got.max_bytes, got.isolation_level) == (request_.min_bytes, request_.max_bytes, request_.isolation_level)
     assert (got.session_id, got.session_epoch) == ((request_.session_id, request_.session_epoch) if version >= 7 else (0, -1))
-    assert got.partitions == [
+    assert [(one.topic, one.partition, one.current_leader_epoch, one.fetch_offset, one.max_bytes) for one in got.partitions] == [
         (
             topic.topic_id if version >= 13 else topic.topic,
             one.partition,
