@@ -29,6 +29,7 @@ from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIE
 from tests.simulation.remote.restore_mutants import LATER_MUTANTS, REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
 from tests.simulation.whole.mutants import NODE_MUTANTS
+from tests.simulation.wide.mutants import WIDE_MUTANTS
 from tests.simulation.workloads import run_seed
 
 MUTANTS: dict[str, Mapping[str, Mutant]] = {
@@ -40,6 +41,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "markers": MARKER_MUTANTS,
     "cluster": NODE_MUTANTS,
     "pipelining": PIPELINING_MUTANTS,
+    "wide": WIDE_MUTANTS,
     "queues": QUEUE_MUTANTS,
     "order": ORDER_MUTANTS,
     "limits": LIMIT_MUTANTS,

@@ -16,6 +16,7 @@ SHORT_RUNS = {
     "markers": (5, {}),
     "cluster": (4, _FEW_EVENTS),
     "pipelining": (4, _FEW_EVENTS),
+    "wide": (4, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),
     "order": (4, _FEW_EVENTS),
     "limits": (1, _FEW_EVENTS),

@@ -37,6 +37,7 @@ from tests.simulation.remote.topic_restores import TopicRestores
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.streams import Streaming
 from tests.simulation.whole.cluster import WholeCluster
+from tests.simulation.wide.workload import Wide
 from tests.simulation.workload import Replication
 from tests.strict import strict_coordinators
 
@@ -60,6 +61,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "markers": partial(Cluster, clients=PassingProducers),
     "cluster": WholeCluster,
     "pipelining": Pipelining,
+    "wide": Wide,
     "queues": QueueCluster,
     "order": OrderedCluster,
     "limits": LimitedCluster,
