@@ -4,8 +4,8 @@ import asyncio
 from dataclasses import replace
 
 from broker.settings.broker import KEEP_DELETED
-from chronik._kafka.protocol._generated import incremental_alter_configs as settings
 from chronik._kafka.protocol._generated import create_acls, delete_acls, delete_records, produce
+from chronik._kafka.protocol._generated import incremental_alter_configs as settings
 from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreateTopicsRequest
 from chronik._kafka.protocol._generated.delete_topics import DeleteTopicsRequest
 from chronik._kafka.records.builder import build_batch
