@@ -83,6 +83,9 @@ class FakePartition:
 
     def attach(self, group: Any) -> None: ...
 
+    def wake_fetches(self) -> None:
+        pass
+
     def close(self) -> None: ...
 
 
