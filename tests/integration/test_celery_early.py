@@ -166,3 +166,24 @@ def test_a_worker_that_was_taken_for_dead_discards_the_letters_of_its_tasks_when
         (tmp_path / "go").touch()
         shop.wait(lambda: kinds(shop.open_letters()) == {"bad": "KeyError in wait_and_fail"})
         assert shop.counts("start") == {"good": 1, "bad": 1}
+
+
+@pytest.mark.chronik(users={"operator": "secret", "worker": "secret"}, acls=True)
+@pytest.mark.parametrize("may_read", [True, False])
+def test_a_worker_that_may_not_read_the_letters_logs_the_command_that_discards_one(kafka, tmp_path, may_read):
+    with Shop(kafka, tmp_path, "worker") as shop:
+        kafka.allow("worker", "Create", "Write", "Read", "alter_configs", topic=f"{shop.namespace}.", prefix=True)
+        kafka.allow("worker", "Create", "Read" if may_read else "Describe", topic=f"dlq.{shop.group}")
+        kafka.allow("worker", "Read", "alter_configs", group=shop.group)
+        kafka.allow("operator", "Read", group=shop.group)
+        kafka.allow("operator", "Read", topic=f"dlq.{shop.group}")
+        kafka.allow("operator", "Read", topic=f"{shop.namespace}.threads")
+        start_one_task_in_each(shop, ["threads"])
+        shop.workers["threads"].send_signal(signal.SIGSTOP)
+        kafka.drop_connections()
+        shop.wait(shop.open_letters)
+        shop.workers["threads"].send_signal(signal.SIGCONT)
+        (tmp_path / "go").touch()
+        advice = f"chronik jobs {shop.group} discard {shop.namespace}.threads:0:0"
+        shop.wait(lambda: not shop.open_letters() or advice in shop.log("threads"))
+        assert bool(shop.open_letters()) != may_read
