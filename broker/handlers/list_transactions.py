@@ -1,14 +1,14 @@
 """ListTransactions (key 66), versions 0-2: list the transactional ids that this broker coordinates (KIP-664).
 
 v1 filter by minimum duration (KIP-994) · v2 filter by a regular expression that matches the whole id (KIP-1152). RE2 evaluates it in linear time.
-Long lists are searched in several turns of the event loop.
+The duration is the time since the last transaction began, in any state. Long lists are searched in several turns of the event loop.
 """
 
 from __future__ import annotations
 
 from functools import partial
 
-from broker.coordinator.transactions.state import IDLE, Transaction
+from broker.coordinator.transactions.state import Transaction
 from broker.coordinator.transactions.state import TransactionState as State
 from broker.io.steps import Steps
 from broker.memory import text_bytes
@@ -47,7 +47,7 @@ def _build(services: Services, request: Request, body: ListTransactionsRequest) 
         return (
             (not body.state_filters or transaction.state in states)
             and (not producer_ids or transaction.producer_id in producer_ids)
-            and (body.duration_filter < 0 or (transaction.state not in IDLE and now_ms - transaction.started_ms > body.duration_filter))
+            and (body.duration_filter < 0 or now_ms - transaction.started_ms > body.duration_filter)
             and (rights is None or rights.may(Operation.DESCRIBE, Resource.TRANSACTIONAL_ID, transaction.transactional_id))
         )
 

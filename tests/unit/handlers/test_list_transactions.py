@@ -41,7 +41,9 @@ async def test_filters_by_state_producer_and_duration() -> None:
     assert await listed(state_filters=["CompleteAbort", "Odd"]) == ["old"]
     assert await listed(state_filters=["Odd"]) == []
     assert await listed(producer_id_filters=[5]) == ["tx"]
-    assert await listed(duration_filter=100) == ["tx"] and await listed(duration_filter=1_000) == []
+    assert await listed(duration_filter=100) == ["tx", "old"]
+    assert await listed(duration_filter=1_000) == ["old"]
+    assert await listed(duration_filter=100, state_filters=["Ongoing"]) == ["tx"]
 
 
 async def test_a_broker_that_coordinates_nothing_returns_an_error() -> None:
