@@ -41,7 +41,7 @@ def _build(services: Services, rights: Rights | None, body: ConsumerGroupDescrib
     response = ConsumerGroupDescribeResponse()
     for group_id in body.group_ids:
         try:
-            group = coordinator(services, group_id, may_be_empty=True).managed.get(ConsumerGroup, group_id)
+            group = coordinator(services, group_id).managed.get(ConsumerGroup, group_id)
             described = yield from _describe(services, rights, group)
             if body.include_authorized_operations:
                 described.authorized_operations = allowed_operations(rights, Resource.GROUP, group_id)
@@ -70,7 +70,7 @@ def _describe(services: Services, rights: Rights | None, group: ConsumerGroup) -
             client_id=details.client_id,
             client_host=details.client_host,
             subscribed_topic_names=sorted(details.topics),
-            subscribed_topic_regex=details.pattern or None,
+            subscribed_topic_regex=details.pattern,
             assignment=_assignment(services, rights, current.held()),
             target_assignment=_assignment(services, rights, target),
             member_type=CONSUMER_MEMBER if details.classic is None else CLASSIC_MEMBER,

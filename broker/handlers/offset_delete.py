@@ -30,7 +30,12 @@ def handle(services: Services, request: Request, body: OffsetDeleteRequest, repl
     def failed(error: KafkaError) -> None:
         reply(OffsetDeleteResponse(error_code=error.code))
 
-    coordinator(services, body.group_id).delete_offsets(body.group_id, known, done, failed, request_bytes=request.kept_bytes)
+    try:
+        machine = coordinator(services, body.group_id)
+    except KafkaError as error:
+        failed(error)
+        return
+    machine.delete_offsets(body.group_id, known, done, failed, request_bytes=request.kept_bytes)
 
 
 def on_error(body: OffsetDeleteRequest, code: int, message: str) -> OffsetDeleteResponse:

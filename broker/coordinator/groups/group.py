@@ -298,7 +298,7 @@ class Group:
                     size = len(protocol.metadata)
                 subscribed = subscribed_topics(protocol.metadata)
                 if subscribed is None:
-                    return None
+                    return set()  # any topic may be in use
                 left -= subscribed
                 if not left:
                     return left

@@ -255,6 +255,13 @@ class TestDeletion:
         assert delete(("t", 0)) == {("t", 0): ErrorCode.NONE}
         assert groups.machine.fetchable("g") == {}
 
+    def test_an_unreadable_subscription_protects_all_offsets(self, groups: Groups) -> None:
+        groups.stable_group(1, metadata=b"\xff")
+        answer: Answer[object] = Answer()
+        groups.machine.delete_offsets("g", [("t", 0)], answer, answer.fail)
+        groups.clock.turn()
+        assert answer.value == {("t", 0): ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC}
+
     def test_delete_offsets_of_a_non_consumer_group(self, groups: Groups) -> None:
         groups.stable_group(1, type="connect", metadata=b"\xff")
         answer: Answer[object] = Answer()

@@ -16,13 +16,15 @@ RIGHTS = [({"group_ids": ["g"]}, [(Operation.DESCRIBE, Resource.GROUP)])]
 async def test_describes_only_consumer_groups(groups, client, version):
     stable_member(groups, client)
     epoch = beat(groups, client, group_id="new", server_assignor="range", rack_id="a").member_epoch
-    request = ConsumerGroupDescribeRequest(group_ids=["new", "g", "none"])
-    found, classic, missing = (await client.acall(request, ConsumerGroupDescribeResponse, version)).groups
+    request = ConsumerGroupDescribeRequest(group_ids=["new", "g", "none", ""])
+    found, classic, missing, unnamed = (await client.acall(request, ConsumerGroupDescribeResponse, version)).groups
     assert (found.group_state, found.group_epoch, found.assignment_epoch, found.assignor_name) == ("Stable", epoch, epoch, "range")
     (member,) = found.members
     assert (member.member_id, member.rack_id, member.client_host, member.subscribed_topic_names) == ("m", "a", "/10.0.0.9", ["events"])
     assert [(one.topic_name, one.partitions) for one in member.assignment.topic_partitions] == [("events", [0, 1, 2])]
     assert classic.error_code == missing.error_code == ErrorCode.GROUP_ID_NOT_FOUND
+    assert unnamed.error_code == ErrorCode.INVALID_GROUP_ID
+    assert member.subscribed_topic_regex == ""
 
 
 async def test_acls_hide_topics_from_patterns_and_descriptions(groups):

@@ -20,3 +20,9 @@ def test_deletes_offsets_and_the_group_with_its_last_one(client: Client) -> None
     answer = client.call(request, OffsetDeleteResponse, 0)
     assert [one.error_code for one in answer.topics[0].partitions] == [0, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
     assert client.call(request, OffsetDeleteResponse, 0).error_code == ErrorCode.GROUP_ID_NOT_FOUND, "the group was deleted with its last offset"
+
+
+def test_an_error_of_the_group_comes_without_topics(client: Client) -> None:
+    topic = OffsetDeleteRequestTopic(name="events", partitions=[OffsetDeleteRequestPartition(partition_index=0)])
+    answer = client.call(OffsetDeleteRequest(group_id="", topics=[topic]), OffsetDeleteResponse, 0)
+    assert (answer.error_code, answer.topics) == (ErrorCode.INVALID_GROUP_ID, [])
