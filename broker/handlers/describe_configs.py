@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from broker.metadata.operations.named_configs import NAMED_RESOURCES
 from broker.metadata.topic_names import check_topic_name
 from broker.network.request import Request
+from broker.replicas.throttling import FOLLOWER_RATE, LEADER_RATE
 from broker.serving.altering import BROKER, BROKER_LOGGER, GROUP, TOPIC, unsupported_resource
 from broker.serving.api import Api, Split
 from broker.serving.permissions import on_settings
@@ -106,7 +107,12 @@ class _Describer:
         if name != str(node_id):
             text = f"Unexpected broker id, expected {node_id} or an empty name, but received {name!r}: ask that broker itself."
             raise KafkaError(ErrorCode.INVALID_REQUEST, text)
-        return self._view.broker(keys)
+        return [setting for setting in self._view.broker(keys) if keys is not None or not _is_unset_throttle(setting)]
+
+
+def _is_unset_throttle(setting: DescribedSetting) -> bool:
+    """Kafka lists a throttle only while it is set. Tools that remove one wait for it to disappear."""
+    return setting.definition.name in (LEADER_RATE, FOLLOWER_RATE) and setting.source == ConfigSource.DEFAULT
 
 
 def _encode(setting: DescribedSetting, body: DescribeConfigsRequest) -> DescribeConfigsResourceResult:

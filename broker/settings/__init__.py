@@ -12,6 +12,7 @@ from broker.settings.definition import Choices, Range, SettingDefinition, Settin
 from broker.settings.kept import configured_value
 from broker.settings.names import is_for_listeners
 from broker.settings.topic import MAX_MESSAGE_BYTES_LIMIT, ORDINARY_MESSAGE_BYTES, TOPIC_SETTINGS
+from broker.settings.unused import UNUSED_SETTINGS
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 
@@ -62,7 +63,9 @@ def _broker_definition(name: str) -> SettingDefinition:
 
 
 def unknown_setting(name: str) -> SettingDefinition:
-    """Definition of an unknown broker setting, as Kafka describes it: without type, read-only, sensitive."""
+    """Definition of an unknown broker setting, as Kafka describes it: without type, read-only, sensitive. Not so if Kafka knows it."""
+    if name in UNUSED_SETTINGS:
+        return SettingDefinition(name, UNUSED_SETTINGS[name], None, "Stored, but has no effect.")
     return SettingDefinition(name, SettingType.UNKNOWN, None, "", read_only=True)
 
 

@@ -6,6 +6,7 @@ import re
 
 from broker.settings.broker import BROKER_SETTINGS
 from broker.settings.issuers import ISSUER_SETTINGS
+from broker.settings.unused import UNUSED_SETTINGS
 
 NODE_SETUP = (
     *("node.id", "broker.id", "process.roles", "log.dir", "log.dirs", "controller.quorum.voters", "controller.quorum.bootstrap.servers"),
@@ -32,6 +33,6 @@ def without_listener(name: str) -> str:
 def is_secret(name: str) -> bool:
     """Whether its value must not be shown. In doubt it is."""
     name = without_listener(name)
-    if name.endswith(ISSUER_SETTINGS):
+    if name.endswith(ISSUER_SETTINGS) or name in UNUSED_SETTINGS:
         return False
     return BROKER_SETTINGS[name].sensitive if name in BROKER_SETTINGS else not _PUBLIC.fullmatch(name)

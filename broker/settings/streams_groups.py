@@ -25,7 +25,7 @@ STREAMS.inherited(
 )
 STREAMS.inherited("streams.num.warmup.replicas", _T.INT, "2", "Tasks that warm up at the same time.", Range(0), (None, 20), internal=True)
 STREAMS.inherited("streams.acceptable.recovery.lag", _T.LONG, "10000", "Lag in records up to which a task counts as warm.", Range(0), internal=True)
-STREAMS.group_only("streams.assignor.name", _T.STRING, None, "Assignor of the group's tasks.", Choices(("sticky",)), acts=True)
+STREAMS.group_only("streams.assignor.name", _T.STRING, "sticky", "Assignor of the group's tasks.", Choices(("sticky",)), acts=True)
 STREAMS.broker_only("group.streams.max.size", _T.INT, str(INT_MAX), "Maximum number of members of a streams group.", Range(1), acts=True)
 STREAMS.broker_only("group.streams.assignors", _T.LIST, "sticky", "In Kafka, assignors of streams groups. Chronik has only sticky.")
 STREAMS.broker_only("group.streams.topology.description.plugin.class", _T.CLASS, None, "In Kafka, a Java class that stores topologies.")

@@ -70,7 +70,9 @@ def test_unknown_settings_are_sensitive(world: World) -> None:
 def test_no_keys_return_all_settings(world: World, keys: list[str] | None) -> None:
     resources = [DescribeConfigsResource(resource_type=kind, resource_name=name, configuration_keys=keys) for kind, name in ((2, "events"), (4, "1"))]
     response = world.client().call(DescribeConfigsRequest(resources=resources), DescribeConfigsResponse, 4)
-    assert [len(one.configs) for one in response.results] == [sum(not one.internal for one in TOPIC_SETTINGS.values()), len(BROKER_SETTINGS)]
+    of_topic, of_broker = ({one.name for one in result.configs} for result in response.results)
+    assert of_topic == {name for name, one in TOPIC_SETTINGS.items() if not one.internal}
+    assert of_broker == {name for name in BROKER_SETTINGS if not name.endswith(".throttled.rate")}
 
 
 def test_sensitive_values_are_not_returned(world: World) -> None:
@@ -109,3 +111,28 @@ async def test_settings_of_many_topics_are_collected_once(world: World, monkeypa
     assert sorted(calls) == sorted(["cleanup.policy", *(one.name for one in results[0].configs)])
     policies = [{one.name: one.value for one in result.configs}["cleanup.policy"] for result in results]
     assert policies == ["compact", *["delete"] * 9]
+
+
+def described(world: World, resource_type: int, name: str) -> dict[str, str | None]:
+    resource = DescribeConfigsResource(resource_type=resource_type, resource_name=name, configuration_keys=None)
+    (result,) = world.client().call(DescribeConfigsRequest(resources=[resource]), DescribeConfigsResponse, 4).results
+    return {one.name: one.value for one in result.configs}
+
+
+def test_unused_settings_of_kafka_are_read_back(world: World) -> None:
+    stored = {"replica.alter.log.dirs.io.max.bytes.per.second": "789", "num.recovery.threads.per.data.dir": "4"}
+    assert not stored.keys() & described(world, 4, "1").keys()
+    world.broker.change_image(broker_configs={-1: stored})
+    assert described(world, 4, "") == stored
+    assert stored.items() <= described(world, 4, "1").items()
+
+
+def test_a_throttle_is_listed_only_while_it_is_set(world: World) -> None:
+    world.broker.change_image(broker_configs={1: {"leader.replication.throttled.rate": "123"}})
+    settings = described(world, 4, "1")
+    assert settings["leader.replication.throttled.rate"] == "123"
+    assert "follower.replication.throttled.rate" not in settings
+
+
+def test_a_group_has_the_sticky_assignor_for_streams(world: World) -> None:
+    assert described(world, 32, "g")["streams.assignor.name"] == "sticky"
