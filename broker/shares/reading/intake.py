@@ -42,6 +42,7 @@ class Intake:
         """Take a step towards new jobs. Return its cost, or 0 if nothing can be done now. With `parks`, the jobs do not become ready."""
         ledger, loader, partition = self._ledger, self._loader, self._partition
         settings = self._context.settings(self._group)
+        loader.maybe_set_isolation(settings.read_committed)
         if ledger.end_offset >= settings.readable_end(partition):
             return 0
         room = self.room()
@@ -52,7 +53,7 @@ class Intake:
             return 0
         window = loader.new
         if window is None or not window.covers(ledger.end_offset):
-            return loader.maybe_read_new(ledger.end_offset, settings.read_committed)
+            return loader.maybe_read_new(ledger.end_offset)
         count = min(room, len(window.runs))
         parked_before = ledger.waiting.parked
         for _ in range(count):

@@ -89,6 +89,7 @@ class Loader:
         self._closed = False
         self._counted_bytes = 0
         self._ahead_bytes = READ_BYTES_MAX
+        self._read_committed = False
         self.new: Window | None = None
         """The intake admits the records of this window."""
         self.old: list[Window] = []
@@ -108,6 +109,12 @@ class Loader:
         if self.error:
             error, self.error = self.error, ErrorCode.NONE
             raise KafkaError(error)
+
+    def maybe_set_isolation(self, read_committed: bool) -> None:
+        """Follow the group's isolation level, unless a read is running. The windows of the other level have other records, and are dropped."""
+        if read_committed != self._read_committed and not self.busy:
+            self._read_committed = read_committed
+            self.drop()
 
     def find(self, offset: int) -> Window | None:
         """Return a window with this offset. A slice is preferred to a window whose batch would have to be opened again."""
@@ -156,14 +163,14 @@ class Loader:
         window = self.find(offset)
         return window is not None and len(window.data) > LARGE_BYTES
 
-    def maybe_read_new(self, offset: int, read_committed: bool) -> int:
+    def maybe_read_new(self, offset: int) -> int:
         """Start to read the window of new records. Return the cost, or 0 if the last read runs or has failed."""
         if self.busy or self.error:
             return 0
         if self.is_by_key and self.new is not None and not self.is_lean():
             self.old = [self.new, *self.old[: OLD_WINDOWS_MAX - 1]]
         self.new = None
-        self._read(offset, self._ahead_bytes, read_committed, self._inspect)
+        self._read(offset, self._ahead_bytes, self._read_committed, self._inspect)
         return READ_COST
 
     def maybe_read_old(self, run: Run, times: int = 1) -> int:
@@ -172,7 +179,8 @@ class Loader:
             return 0
         del self.old[0 if self.is_lean() else OLD_WINDOWS_MAX - 1 :]
         size = self.partition.available_bytes(run.first) - self.partition.available_bytes(run.stop)
-        self._read(run.first, times * size, False, self._keep_old)
+        is_decided = run.first < self.partition.last_stable_offset  # else it was admitted before the level changed, and is delivered
+        self._read(run.first, times * size, self._read_committed and is_decided, self._keep_old)
         return READ_COST
 
     def open(self, window: Window, place: int) -> int:
