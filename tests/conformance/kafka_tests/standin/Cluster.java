@@ -1,0 +1,149 @@
+package standin;
+
+import static java.util.stream.Collectors.joining;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.TreeMap;
+import java.util.concurrent.Callable;
+import java.util.stream.IntStream;
+import kafka.server.KafkaBroker;
+import kafka.server.KafkaConfig;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.Uuid;
+import org.apache.kafka.common.message.FindCoordinatorRequestData;
+import org.apache.kafka.common.requests.FindCoordinatorRequest;
+
+/** The nodes of the running test. Each is a broker and a controller. Patches.java directs Kafka's helpers to the public methods. */
+public class Cluster {
+    private static final int PORTS = 900;
+    private static final int PORTS_OF_NODE = 3;
+    private static final Set<String> OF_EMBEDDED_CLUSTER = Set.of("broker.id", "log.dir", "metadata.log.dir", "security.inter.broker.protocol");
+    static final Map<Integer, Node> nodes = new TreeMap<>();
+    private static int portsUsed;
+
+    /** Makes a node for the settings of each broker id, without starting it. */
+    static void plan(Map<Integer, Map<String, ?>> brokers, String listener) throws Exception {
+        stop();
+        Path folder = Files.createTempDirectory(Path.of(System.getProperty("folder")), "cluster-");
+        for (int id : brokers.keySet()) {
+            nodes.put(id, new Node(id, freePorts(), folder));
+        }
+        String voters = nodes.keySet().stream().map(id -> id + "@127.0.0.1:" + (nodes.get(id).port + 1)).collect(joining(","));
+        nodes.forEach((id, node) -> {
+            var settings = node.settings;
+            settings.put("offsets.topic.num.partitions", "3");
+            settings.put("transaction.state.log.num.partitions", "3");
+            brokers.get(id).forEach((name, value) -> settings.put(name, value.toString()));
+            settings.keySet().removeAll(OF_EMBEDDED_CLUSTER);
+            settings.put("node.id", id.toString());
+            settings.put("process.roles", "broker,controller");
+            settings.put("log.dirs", folder.resolve("data-" + id).toString());
+            settings.put("listeners", "%s://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d".formatted(listener, node.port, node.port + 1));
+            settings.put("advertised.listeners", listener + "://localhost:" + node.port);
+            settings.put("listener.security.protocol.map", listener + ":PLAINTEXT,CONTROLLER:PLAINTEXT");
+            settings.put("inter.broker.listener.name", listener);
+            settings.put("controller.listener.names", "CONTROLLER");
+            settings.put("controller.quorum.voters", voters);
+            settings.put("admin_host", "127.0.0.1");
+            settings.put("admin_port", String.valueOf(node.port + 2));
+        });
+    }
+
+    /** Returns the first of a node's ports: for clients, for Raft, and for the admin API. */
+    private static int freePorts() {
+        for (int tried = 0; tried < PORTS; tried += PORTS_OF_NODE) {
+            int first = Integer.getInteger("port") + portsUsed % PORTS;
+            portsUsed += PORTS_OF_NODE;
+            if (IntStream.range(first, first + PORTS_OF_NODE).allMatch(Cluster::isFree)) {
+                return first;
+            }
+        }
+        throw new IllegalStateException("no port is free; choose others with --first-port");
+    }
+
+    private static boolean isFree(int port) {
+        try (var socket = new ServerSocket(port, 1, InetAddress.getLoopbackAddress())) {
+            return true;
+        } catch (IOException taken) {
+            return false;
+        }
+    }
+
+    static void start() throws Exception {
+        for (Node node : nodes.values()) {
+            node.launch();
+        }
+        for (Node node : nodes.values()) {
+            node.awaitBrokers(nodes.size());
+        }
+    }
+
+    static List<Node> running() {
+        return nodes.values().stream().filter(node -> !node.isShutdown()).toList();
+    }
+
+    static void await(String what, Callable<Boolean> condition) throws Exception {
+        long deadline = System.nanoTime() + 60_000_000_000L;
+        while (!condition.call()) {
+            if (System.nanoTime() > deadline) {
+                throw new AssertionError("waited a minute for " + what);
+            }
+            Thread.sleep(50);
+        }
+    }
+
+    public static void start(scala.collection.Seq<KafkaConfig> configs, String listener) throws Exception {
+        var brokers = new TreeMap<Integer, Map<String, ?>>();
+        configs.foreach(config -> brokers.put(config.nodeId(), config.originals()));
+        plan(brokers, listener);
+        start();
+    }
+
+    public static void stop() throws InterruptedException {
+        for (Node node : nodes.values()) {
+            node.kill();
+        }
+        nodes.clear();
+    }
+
+    public static KafkaBroker broker(int id) {
+        return nodes.get(id).broker;
+    }
+
+    public static Map<String, Uuid> topicIds() {
+        return new Metadata(running().get(0)).topicNamesToIds();
+    }
+
+    /** Waits until all running nodes describe the topics alike. */
+    public static void awaitAgreement() throws Exception {
+        await("equal metadata", () -> running().stream().map(node -> node.metadata(null).map(all -> all.data().topics())).distinct().count() <= 1);
+    }
+
+    public static void awaitDeletion(String topic) throws Exception {
+        await("the deletion of " + topic, () -> running().stream().allMatch(node -> node.topic(topic).isEmpty()));
+    }
+
+    public static int awaitLeader(TopicPartition partition) throws Exception {
+        var metadata = new Metadata(running().get(0));
+        Callable<Integer> leader = () -> metadata.getLeaderAndIsr(partition.topic(), partition.partition()).map(one -> one.leader()).orElse(-1);
+        await("a leader of " + partition, () -> leader.call() >= 0);
+        return leader.call();
+    }
+
+    /** Has the topic created as a client would: by a search for a coordinator. */
+    public static void createOffsetsTopic() throws Exception {
+        String topic = "__consumer_offsets";
+        var search = new FindCoordinatorRequestData().setCoordinatorKeys(List.of("stand-in"));
+        await(topic, () -> {
+            running().get(0).ask(new FindCoordinatorRequest.Builder(search).build((short) 4));
+            return running().stream().allMatch(node -> new Metadata(node).numPartitions(topic).orElse(0) > 0);
+        });
+    }
+}

@@ -1,0 +1,66 @@
+package standin;
+
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.Uuid;
+import org.apache.kafka.common.message.MetadataResponseData.MetadataResponsePartition;
+import org.apache.kafka.common.network.ListenerName;
+import org.apache.kafka.metadata.LeaderAndIsr;
+import org.apache.kafka.metadata.LeaderRecoveryState;
+
+/** The methods of Kafka's metadata cache that a node's answer to a Metadata request can serve. */
+public record Metadata(Node node) {
+    /** Tests wait for this after they create a topic. Kafka's new partitions have leaders at once, so it waits for the elections. */
+    public Optional<Integer> numPartitions(String name) {
+        boolean canElect = Cluster.running().size() == Cluster.nodes.size();
+        return node.topic(name).map(topic -> {
+            boolean isElecting = canElect && topic.partitions().stream().anyMatch(partition -> partition.leaderId() < 0);
+            return isElecting ? -1 : topic.partitions().size();
+        });
+    }
+
+    public Optional<LeaderAndIsr> getLeaderAndIsr(String name, int index) {
+        return partition(name, index).map(one -> new LeaderAndIsr(one.leaderId(), one.leaderEpoch(), one.isrNodes(), LeaderRecoveryState.RECOVERED, 0));
+    }
+
+    public Optional<org.apache.kafka.common.Node> getPartitionLeaderEndpoint(String name, int index, ListenerName listener) {
+        return partition(name, index).map(one -> getAliveBrokerNode(one.leaderId(), listener).orElse(org.apache.kafka.common.Node.noNode()));
+    }
+
+    public boolean contains(String name) {
+        return node.topic(name).isPresent();
+    }
+
+    public boolean contains(TopicPartition wanted) {
+        return partition(wanted.topic(), wanted.partition()).isPresent();
+    }
+
+    public Uuid getTopicId(String name) {
+        return node.topic(name).map(topic -> topic.topicId()).orElse(Uuid.ZERO_UUID);
+    }
+
+    public Map<String, Uuid> topicNamesToIds() {
+        var ids = new HashMap<String, Uuid>();
+        node.metadata(null).orElseThrow().data().topics().forEach(topic -> ids.put(topic.name(), topic.topicId()));
+        return ids;
+    }
+
+    public List<org.apache.kafka.common.Node> getAliveBrokerNodes(ListenerName listener) {
+        return node.metadata(List.of()).map(answer -> List.copyOf(answer.brokers())).orElse(List.of());
+    }
+
+    public Optional<org.apache.kafka.common.Node> getAliveBrokerNode(int id, ListenerName listener) {
+        return getAliveBrokerNodes(listener).stream().filter(broker -> broker.id() == id).findAny();
+    }
+
+    public boolean hasAliveBroker(int id) {
+        return getAliveBrokerNode(id, null).isPresent();
+    }
+
+    private Optional<MetadataResponsePartition> partition(String name, int index) {
+        return node.topic(name).flatMap(topic -> topic.partitions().stream().filter(one -> one.partitionIndex() == index).findAny());
+    }
+}

@@ -1,0 +1,161 @@
+package standin;
+
+import java.io.DataInputStream;
+import java.io.IOException;
+import java.net.Socket;
+import java.nio.ByteBuffer;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Properties;
+import kafka.network.SocketServer;
+import kafka.server.BrokerServer;
+import kafka.server.KafkaApis;
+import kafka.server.KafkaConfig;
+import org.apache.kafka.common.message.MetadataResponseData.MetadataResponseTopic;
+import org.apache.kafka.common.network.ListenerName;
+import org.apache.kafka.common.requests.AbstractRequest;
+import org.apache.kafka.common.requests.AbstractResponse;
+import org.apache.kafka.common.requests.MetadataRequest;
+import org.apache.kafka.common.requests.MetadataResponse;
+import org.apache.kafka.common.requests.RequestHeader;
+import org.apache.kafka.coordinator.group.GroupCoordinator;
+import org.apache.kafka.metadata.BrokerState;
+import org.apache.kafka.metadata.KRaftMetadataCache;
+
+/** One process of Chronik. Its public methods are those of Kafka's broker and its parts that need no internals. */
+public class Node {
+    final int port;
+    final Properties settings = new Properties();
+    final BrokerServer broker = StandIn.of(BrokerServer.class, this);
+    private final Path file;
+    private final Path log;
+    private volatile Process process;
+
+    Node(int id, int port, Path folder) {
+        this.port = port;
+        file = folder.resolve(id + ".properties");
+        log = folder.resolve(id + ".log");
+    }
+
+    void launch() throws IOException {
+        try (var writer = Files.newBufferedWriter(file)) {
+            settings.store(writer, null);
+        }
+        String module = "tests.conformance.kafka_tests.node";
+        var command = new ProcessBuilder(System.getProperty("python"), "-S", "-m", module, System.getProperty("forks"), file.toString());
+        process = command.redirectErrorStream(true).redirectOutput(ProcessBuilder.Redirect.appendTo(log.toFile())).start();
+    }
+
+    void awaitBrokers(int count) throws Exception {
+        Cluster.await("the start of a node", () -> {
+            if (!process.isAlive()) {
+                throw new IllegalStateException("the node has ended: " + Files.readString(log));
+            }
+            return metadata(List.of()).filter(answer -> answer.brokers().size() >= count).isPresent();
+        });
+    }
+
+    void kill() throws InterruptedException {
+        if (!isShutdown()) {
+            process.destroyForcibly().waitFor();
+        }
+    }
+
+    /** Sends one request. The result is empty if the node does not answer. */
+    Optional<AbstractResponse> ask(AbstractRequest request) {
+        var header = new RequestHeader(request.apiKey(), request.version(), "stand-in", 1);
+        ByteBuffer body = request.serializeWithHeader(header);
+        try (var socket = new Socket("127.0.0.1", port)) {
+            socket.setSoTimeout(20_000);
+            socket.getOutputStream().write(ByteBuffer.allocate(4 + body.remaining()).putInt(body.remaining()).put(body).array());
+            var input = new DataInputStream(socket.getInputStream());
+            return Optional.of(AbstractResponse.parseResponse(ByteBuffer.wrap(input.readNBytes(input.readInt())), header));
+        } catch (IOException unreachable) {
+            return Optional.empty();
+        }
+    }
+
+    /** Asks for the metadata of some topics, or of all with null. */
+    Optional<MetadataResponse> metadata(List<String> topics) {
+        var request = topics == null ? MetadataRequest.Builder.allTopics() : new MetadataRequest.Builder(topics, false);
+        return ask(request.build((short) 12)).map(MetadataResponse.class::cast);
+    }
+
+    Optional<MetadataResponseTopic> topic(String name) {
+        return metadata(List.of(name)).map(answer -> answer.data().topics().find(name)).filter(topic -> topic.errorCode() == 0);
+    }
+
+    public void startup() throws Exception {
+        if (isShutdown()) {
+            launch();
+            if (2 * Cluster.running().size() > Cluster.nodes.size()) {
+                awaitBrokers(1);
+            }
+        }
+    }
+
+    public void shutdown() throws InterruptedException {
+        if (!isShutdown()) {
+            process.destroy();
+            process.waitFor();
+        }
+    }
+
+    public void shutdown(Duration timeout) throws InterruptedException {
+        shutdown();
+    }
+
+    public void awaitShutdown() {}
+
+    public boolean isShutdown() {
+        return process == null || !process.isAlive();
+    }
+
+    public BrokerState brokerState() {
+        return isShutdown() ? BrokerState.NOT_RUNNING : BrokerState.RUNNING;
+    }
+
+    public KafkaConfig config() {
+        return new KafkaConfig(settings, false);
+    }
+
+    public String clusterId() {
+        return metadata(List.of()).orElseThrow().clusterId();
+    }
+
+    public int boundPort(ListenerName listener) {
+        return port;
+    }
+
+    public SocketServer socketServer() {
+        return StandIn.of(SocketServer.class, this);
+    }
+
+    public KafkaApis dataPlaneRequestProcessor() {
+        return StandIn.of(KafkaApis.class, this);
+    }
+
+    public GroupCoordinator groupCoordinator() {
+        return StandIn.of(GroupCoordinator.class, this);
+    }
+
+    public KRaftMetadataCache metadataCache() {
+        return StandIn.of(KRaftMetadataCache.class, new Metadata(this));
+    }
+
+    public scala.Option<?> authorizerPlugin() {
+        return scala.Option.empty();
+    }
+
+    public boolean isConsumerGroupProtocolEnabled() {
+        return true;
+    }
+
+    public Map<String, String> groupMetadataTopicConfigs() {
+        return Map.of("cleanup.policy", "compact");
+    }
+}
