@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 from functools import lru_cache
 
 from chronik._formats.registry import RegistryRefusedError
-from chronik._jobs.record_ids import ID_HEADER, digest_id, with_id
+from chronik._jobs.record_ids import ID_HEADER, digest_id
 from chronik._kafka.records.reader import Record
 from chronik._topics.outbox.store import ROW_BYTES_MAX, Row
 from chronik._topics.record import header_bytes
@@ -36,8 +35,10 @@ class Converter:
         value = row.value
         if row.value_schema is not None and value is not None:
             value = self._prefix(row.value_schema) + value
-        record = Record(0, now_ms, row.key, value, _headers(row.headers) if row.headers else ())
-        return record if dict(record.headers).get(ID_HEADER) else with_id(record, _id_of(row))
+        headers, has_id = _headers(row.headers) if row.headers else ((), False)
+        if not has_id:
+            headers += ((ID_HEADER, _id_of(row)),)
+        return Record(0, now_ms, row.key, value, headers)
 
     def forget_refusals(self) -> None:
         """An operator may change the subject's rules, and send the rows again."""
@@ -64,15 +65,19 @@ class Converter:
 
 def _id_of(row: Row) -> bytes:
     """For a row that plain SQL has inserted. Its number is not enough: after a failover or a restore, the database uses numbers again."""
-    return digest_id(f"{row.id} {row.created_s:.6f}".encode(), row.key, row.value).encode()
+    return digest_id(b"%d %.6f" % (row.id, row.created_s), row.key, row.value).encode()
 
 
 @lru_cache(maxsize=16)
-def _headers(text: str) -> Sequence[tuple[str, bytes | None]]:
+def _headers(text: str) -> tuple[tuple[tuple[str, bytes | None], ...], bool]:
+    """Return the headers of a column, and whether the record's id is among them. An empty id is left out."""
     try:
-        return [(_checked(name), None if content is None else header_bytes(name, content)) for name, content in _object(text, "headers").items()]
+        found = {_checked(name): None if content is None else header_bytes(name, content) for name, content in _object(text, "headers").items()}
     except (TypeError, UnicodeError):
         raise InvalidRowError('the column headers must have only texts, as in {"source": "web"}') from None
+    if not found.get(ID_HEADER):
+        found.pop(ID_HEADER, None)
+    return tuple(found.items()), ID_HEADER in found
 
 
 def _checked(name: str) -> str:
