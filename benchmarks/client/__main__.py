@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from benchmarks.client import exactly_once, failover, flood, groups, latency, produce, transactions
+from benchmarks.client import exactly_once, failover, flood, groups, latency, produce, replay, transactions
 from benchmarks.client.job import Job
 
 KINDS = {
@@ -16,6 +16,9 @@ KINDS = {
     "flood": flood.run,
     "groups": groups.run_groups,
     "commits": groups.run_commits,
+    "paced-commits": groups.run_paced_commits,
+    "single-batches": replay.run_writer,
+    "replay": replay.run_reader,
 }
 
 

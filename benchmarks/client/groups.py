@@ -26,6 +26,7 @@ from chronik._kafka.protocol._generated.sync_group import SyncGroupRequest, Sync
 COORDINATOR_LOADING, NOT_COORDINATOR, REBALANCE_IN_PROGRESS, MEMBER_ID_REQUIRED = 14, 16, 27, 79
 SESSION_MS, REBALANCE_MS = 45_000, 300_000
 AT_ONCE = 100
+LOADING_SECONDS = 60
 
 
 class RefusedError(Exception):
@@ -203,6 +204,37 @@ async def _commits(job: Job) -> None:
     job.end(seconds=took, commits_per_s=len(taken) / took, failed=failed, **latencies_ms(taken, 0))
 
 
+async def _commit_all_partitions(job: Job, connection: Connection, group: str, offset: int) -> tuple[float, bool]:
+    """Return the seconds until the response, and whether it has an error."""
+    sent = time.perf_counter()
+    partitions = [OffsetCommitRequestPartition(partition_index=index, committed_offset=offset) for index in range(job.partitions)]
+    topics = [OffsetCommitRequestTopic(name=job.topic, partitions=partitions)]
+    answer = await connection.call(OffsetCommitRequest(group_id=group, generation_id_or_member_epoch=-1, topics=topics), OffsetCommitResponse, 7)
+    return time.perf_counter() - sent, any(partition.error_code for partition in answer.topics[0].partitions)
+
+
+async def _paced_commits(job: Job) -> None:
+    groups = [f"{job.topic}-{number}" for number in range(job.count("groups"))]
+    opened = {group: await greet(*await find_coordinator(job.bootstrap, group)) for group in groups}
+
+    async def commit_all(offset: int) -> list[tuple[float, bool]]:
+        return await asyncio.gather(*(_commit_all_partitions(job, connection, group, offset) for group, connection in opened.items()))
+
+    loaded_by = time.perf_counter() + LOADING_SECONDS
+    while any(failed for _, failed in await commit_all(0)):
+        if time.perf_counter() > loaded_by:
+            raise RefusedError(f"the coordinators still refuse commits after {LOADING_SECONDS} s")
+        await asyncio.sleep(0.1)
+    results: list[tuple[float, bool]] = []
+    job.begin()
+    start = time.perf_counter()
+    for offset in range(1, job.count("commits") + 1):
+        results += await commit_all(offset)
+        await asyncio.sleep(start + offset * job.number("every_seconds") - time.perf_counter())
+    took = time.perf_counter() - start
+    job.end(commits_per_s=len(results) / took, failed=sum(failed for _, failed in results), **latencies_ms([taken for taken, _ in results]))
+
+
 def run_groups(job: Job) -> None:
     """Job keys: groups, members, seconds, beat_seconds, warm_groups. Phases: join, steady."""
     asyncio.run(_groups(job))
@@ -211,3 +243,8 @@ def run_groups(job: Job) -> None:
 def run_commits(job: Job) -> None:
     """Job keys: connections (each with its own group and one commit at a time), seconds, warm_seconds (not measured)."""
     asyncio.run(_commits(job))
+
+
+def run_paced_commits(job: Job) -> None:
+    """Job keys: groups (each with its own connection), commits (of each group), every_seconds. All groups commit all partitions at once."""
+    asyncio.run(_paced_commits(job))

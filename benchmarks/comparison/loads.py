@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from dataclasses import dataclass
 from typing import Any
 
@@ -23,6 +24,12 @@ LEAD_IN_RECORDS = 10_000
 SERVICE_TOPICS = 4
 SERVICE_RECORD_BYTES = 500
 RECORDS_PER_TRANSACTION = 100
+COMMITTING_GROUPS = 100
+OFFSET_BYTES = 8
+REPLAY_RECORD_BYTES = 200
+DISPLACING_RECORDS = 200_000
+"""More than Chronik's journal and its memory for recent entries hold."""
+SETTLE_SECONDS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +115,34 @@ def exactly_once(target: Target, records: int) -> Values:
     with target.cluster.context.start_job("exactly-once", topic=source, output=output, partitions=target.cluster.partitions, **sizes) as client:
         client.follow(checked.update, until="checked", seconds=2 * JOB_SECONDS)
     return {**timings(client.phases[-1]), **rates(client.phases[-1]), "failed": checked["failed"]}
+
+
+def paced_commits(target: Target, commits: int, every_seconds: float) -> Values:
+    """Each group commits the offsets of all partitions, `commits` times."""
+    commits = max(2, int(commits * target.cluster.context.scale))
+    with target.start("paced-commits", groups=COMMITTING_GROUPS, commits=commits, every_seconds=every_seconds) as client:
+        client.follow(until="end", seconds=JOB_SECONDS)
+    phase = client.phases[-1]
+    requests = COMMITTING_GROUPS * commits
+    cost = phase.cost.values(requests * target.cluster.partitions * OFFSET_BYTES)
+    return {**phase.values, **cost, "cpu_ms_per_request": phase.cost.used.cpu_s * 1000 / requests}
+
+
+def replay(target: Target, batches: int) -> Values:
+    """Write `batches` of one record to each partition, and then much to another topic. Only the first read of the old records is measured."""
+    cluster = target.cluster
+    batches = max(2, int(batches * cluster.context.scale))
+    old, other = cluster.create_further_topics(2)
+    written = cluster.context.job("single-batches", topic=old, batches=batches, size=REPLAY_RECORD_BYTES)
+    if written.values["failed"]:
+        return written.values
+    cluster.context.job("produce", topic=other, partitions=3, records=target.amount(DISPLACING_RECORDS), size=KB, lead_in=0)
+    time.sleep(SETTLE_SECONDS)
+    phase = cluster.context.job("replay", topic=old, records=batches)
+    expected = batches * cluster.partitions
+    cost = phase.cost.values(expected * REPLAY_RECORD_BYTES)
+    failed = abs(phase.values["batches"] - expected)
+    return {**cost, "failed": failed, "cpu_us_per_batch": phase.cost.used.cpu_s * 1e6 / expected, "records_per_s": expected / phase.cost.seconds}
 
 
 def fill(target: Target) -> None:

@@ -1,7 +1,8 @@
 """The rows of the comparison, in the order in which they run.
 
-Java's producer is first: its many small requests compile most of the code that later rows need. The rows with a distance start the clusters anew,
-behind a proxy. They and the rows about operation come last, because they discard the warm cluster, and have no security.
+Java's producer is first: its many small requests compile most of the code that later rows need. Those with raw clients start the clusters anew,
+and so do those with a distance, behind a proxy. They and the rows about operation come last, because they discard the warm cluster,
+and have no security.
 """
 
 from __future__ import annotations
@@ -10,7 +11,20 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from benchmarks.comparison.loads import BURST_RECORDS, KB, Target, exactly_once, java_produce, latency, produce, read, services, sustained
+from benchmarks.comparison.loads import (
+    BURST_RECORDS,
+    KB,
+    Target,
+    exactly_once,
+    java_produce,
+    latency,
+    paced_commits,
+    produce,
+    read,
+    replay,
+    services,
+    sustained,
+)
 from benchmarks.context import Context
 from benchmarks.workloads import cluster, coordinators, many
 from benchmarks.workloads.base import Values
@@ -29,6 +43,7 @@ class Row:
     A row without a step gets a new cluster in each turn. Kafka would be cold there, so only versions of Chronik run it.
 
     `round_trip_ms`: the distance between the nodes; with None, they connect without a proxy. `new_topics`: the load creates topics.
+    `raw`: its clients are plain sockets, which cannot log in.
     """
 
     key: str
@@ -42,6 +57,7 @@ class Row:
     flush: bool = False
     round_trip_ms: float | None = None
     new_topics: bool = False
+    raw: bool = False
 
     @property
     def needs_go(self) -> bool:
@@ -49,7 +65,7 @@ class Row:
 
     @property
     def is_secured(self) -> bool:
-        return self.step is not None and self.round_trip_ms is None
+        return self.step is not None and self.round_trip_ms is None and not self.raw
 
 
 def _services(rate: int) -> Row:
@@ -143,6 +159,24 @@ ROWS = (
         load=partial(produce, records=200_000),
         step=partial(produce, records=80_000),
         partitions=256,
+    ),
+    Row(
+        "paced-commits",
+        "100 groups commit every 100 ms",
+        ("cpu_ms_per_request", "commits_per_s", *LATENCY),
+        load=partial(paced_commits, commits=100, every_seconds=0.1),
+        step=partial(paced_commits, commits=150, every_seconds=0.03),
+        raw=True,
+    ),
+    Row(
+        "replay",
+        "replay of batches of one record",
+        ("cpu_us_per_batch", "records_per_s"),
+        load=partial(replay, batches=1000),
+        step=partial(replay, batches=1000),
+        partitions=150,
+        new_topics=True,
+        raw=True,
     ),
     *(row for round_trip_ms in (0, 2, 30) for row in _apart(round_trip_ms)),
     _on_new_cluster("idle", "start, then idle", ("start_s", *IDLE), cluster.idle),
