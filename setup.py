@@ -58,6 +58,7 @@ COMPILED = (
     "wal/frame",
     "wal/logs/group_log",
     "wal/logs/jobs",
+    "wal/segments/joining",
     "wal/journal/journal",
     "wal/logs/log_cache",
     "wal/metrics",

@@ -299,8 +299,11 @@ class GroupLog(Protocol):
     def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> ReadJob:
         """Read entries from index `low`, from segments or from memory. `for_client`: emptied entries as ranges, even if not all nodes know them."""
 
-    def read_job_at_offset(self, offset: int, max_bytes: int) -> ReadJob:
-        """Read from the DATA entry that contains `offset`."""
+    def read_job_at_offset(self, offset: int, max_bytes: int, joined: bool = False) -> ReadJob:
+        """Read from the DATA entry that contains `offset`.
+
+        `joined`: only the records count. One entry may then have those of several small ones, and entries without records may be missing.
+        """
 
     def read_job_at_timestamp(self, timestamp_ms: int) -> ReadJob:
         """Read the first piece that can contain a record with a timestamp ≥ timestamp_ms, to its end."""

@@ -7,6 +7,7 @@ payload's CRC. The payload's CRC is computed once by the leader and is the same 
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
@@ -34,7 +35,11 @@ HAS_STATE_FLAG: Final = 0x0002
 
 HEAD: Final = struct.Struct("<II56s")
 TAIL: Final = struct.Struct("<IBBHI16sIIQqI")
-check(HEAD.size == HEADER_BYTES and TAIL.size == HEADER_BYTES - 8, "frame header layout")
+TAIL_START: Final = 8
+_WHOLE: Final = struct.Struct("<IIIBBH4x16sIIQqI")
+check(HEAD.size == _WHOLE.size == HEADER_BYTES and TAIL.size == HEADER_BYTES - TAIL_START, "frame header layout")
+unpack_unchecked: Final[Callable[[bytes, int], tuple[int, int, int, int, int, int, bytes, int, int, int, int, int]]] = _WHOLE.unpack_from
+"""The length and the CRC of the header at a position, and the fields of TAIL without the generation."""
 
 
 class FrameKind(IntEnum):

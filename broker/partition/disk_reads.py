@@ -68,7 +68,7 @@ class DiskReads:
             self._queue = self._queue or deque()
             self._queue.append(found)
             return
-        read = _Read(group.log.read_job_at_offset(offset, max_bytes), offset, max_bytes, high_watermark, self._version)
+        read = _Read(group.log.read_job_at_offset(offset, max_bytes, joined=True), offset, max_bytes, high_watermark, self._version)
         read.waiters.append(found)
         self._running[offset] = read
         self._count += 1

@@ -268,19 +268,19 @@ def gather(entries: Sequence[Entry], offset: int, end_offset: int, max_bytes: in
     """Return (chunks, bytes, next offset) of whole batches, from the one that contains `offset` or follows it, up to `end_offset`, where a batch must
     begin.
 
-    At most `max_bytes`. With `min_one` the first batch is returned even if it is larger.
+    At most `max_bytes`. With `min_one` the first batch is returned even if it is larger. Entries may overlap, if different reads have joined them.
     """
     chunks: list[Buffer] = []
     size = 0
     reached = offset
     for entry in entries:
-        if entry.kind != EntryKind.DATA or entry.base_offset + entry.record_count <= offset:
+        if entry.kind != EntryKind.DATA or entry.base_offset + entry.record_count <= reached:
             if entry.kind == RANGE:
                 reached = max(reached, min(entry.base_offset + entry.record_count, end_offset))
             continue
         if entry.base_offset >= end_offset or len(chunks) >= CHUNKS_MAX:
             break
-        start = _locate(entry, offset, cursors) if entry.base_offset < offset else 0
+        start = _locate(entry, reached, cursors) if entry.base_offset < reached else 0
         left = max_bytes - size
         whole = entry.base_offset + entry.record_count <= end_offset
         if whole and entry.size - start <= left:

@@ -433,8 +433,8 @@ class GroupLog:
     def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> ReadJob:
         return plan_read(self, self._owner.access, low, max_bytes, for_client)
 
-    def read_job_at_offset(self, offset: int, max_bytes: int) -> ReadJob:
-        return plan_read_at_offset(self, self._owner.access, offset, max_bytes)
+    def read_job_at_offset(self, offset: int, max_bytes: int, joined: bool = False) -> ReadJob:
+        return plan_read_at_offset(self, self._owner.access, offset, max_bytes, joined)
 
     def read_job_at_timestamp(self, timestamp_ms: int) -> ReadJob:
         return plan_read_at_timestamp(self, self._owner.access, timestamp_ms)

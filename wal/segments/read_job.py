@@ -18,6 +18,7 @@ from wal.api import READ_ENTRIES_MAX, StartState
 from wal.entry import Entry
 from wal.filesystem import FileSystem
 from wal.segments.durable import DurableLog
+from wal.segments.joining import JOINED_FRAME_BYTES_MAX, Joiner
 from wal.segments.rolling import PendingStart
 from wal.segments.segment import (
     Describe,
@@ -167,11 +168,12 @@ class Wanted(NamedTuple):
 class ReadJob:
     """See `wal.api.ReadJob`."""
 
-    __slots__ = ("_access", "_end", "_group", "_path", "_start", "_wanted", "entries", "ranges")
+    __slots__ = ("_access", "_end", "_group", "_path", "_start", "_wanted", "entries", "joined", "ranges")
 
     def __init__(self, entries: list[Entry]) -> None:
         self.entries = entries
         self.ranges = False  # a read by index returns gap frames as ranges
+        self.joined = False  # a read by offset joins small entries
         self._access: SegmentAccess | None = None
 
     def plan(self, access: SegmentAccess, place: tuple[str, GroupKey, int, int | None], wanted: Wanted) -> None:
@@ -251,11 +253,24 @@ class ReadJob:
             if header.base_offset > offset:
                 break
             if header.base_offset + header.record_count > offset:
-                entries, behind = read_entries(reader, position, end, header.index, stop, max_bytes, True, READ_ENTRIES_MAX)
+                if self.joined and header.length <= JOINED_FRAME_BYTES_MAX:
+                    entries, behind = self._read_joined(reader, Joiner(self._group, position, header.index, max_bytes, READ_ENTRIES_MAX), end, stop)
+                else:
+                    entries, behind = read_entries(reader, position, end, header.index, stop, max_bytes, True, READ_ENTRIES_MAX)
                 if entries and behind < end:
                     access.remember(self._path, self._group, entries[-1].base_offset + entries[-1].record_count, behind)
                 return entries
         return []
+
+    def _read_joined(self, reader: SegmentReader, joiner: Joiner, end: int, stop: int) -> tuple[list[Entry], int]:
+        """Like `read_entries`, which takes over at the first frame that cannot be joined."""
+        joiner.read(reader.file, end, stop)
+        if joiner.entries and (joiner.is_full or joiner.index >= stop):
+            return joiner.entries, joiner.position
+        rest, behind = read_entries(reader, joiner.position, end, joiner.index, stop, joiner.bytes_left, True, joiner.frames_left)
+        if joiner.entries and rest and rest[0].index - rest[0].merged != joiner.index:
+            raise DamageError(f"{self._path}: position {joiner.position}: index {rest[0].index - rest[0].merged} instead of {joiner.index}")
+        return joiner.entries + rest, behind if rest else joiner.position
 
     def _read(self, access: SegmentAccess, reader: SegmentReader, start: int | None) -> list[Entry]:
         low, offset, timestamp, stop, max_bytes = self._wanted
@@ -330,7 +345,7 @@ def plan_read(log: Log, access: SegmentAccess, low: int, max_bytes: int, for_cli
     return job
 
 
-def plan_read_at_offset(log: Log, access: SegmentAccess, offset: int, max_bytes: int) -> ReadJob:
+def plan_read_at_offset(log: Log, access: SegmentAccess, offset: int, max_bytes: int, joined: bool) -> ReadJob:
     """Plan a read from the DATA entry that contains `offset`; uses the entries in memory if possible."""
     index = log.index_of_offset(offset)
     if index is not None:
@@ -338,6 +353,7 @@ def plan_read_at_offset(log: Log, access: SegmentAccess, offset: int, max_bytes:
     job = ReadJob([])
     info = log.durable.segments.find(offset, first_offset_of)
     if info is not None and log.start_offset <= offset < log.durable.segments.written_offset:
+        job.joined = joined
         start = _recent(info.recent, offset, "base_offset")
         job.plan(access, _place(log, access, info, start), Wanted(-1, offset, -1, info.last_index + 1, max_bytes))
     return job

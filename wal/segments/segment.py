@@ -316,10 +316,10 @@ class SegmentReader:
     `met_gaps`: a gap frame was read.
     """
 
-    __slots__ = ("_file", "_group", "_path", "_window", "met_gaps")
+    __slots__ = ("_group", "_path", "_window", "file", "met_gaps")
 
     def __init__(self, file: File, path: str, group: GroupKey | None, window_bytes: int = READ_WINDOW_BYTES) -> None:
-        self._file = file
+        self.file = file
         self._path = path
         self._group = group
         self._window = window_bytes
@@ -410,7 +410,7 @@ class SegmentReader:
 
     def _read(self, position: int, end: int, need: int, window: int) -> memoryview:
         length = min(end - position, max(need, window))
-        data = self._file.pread(length, position)
+        data = self.file.pread(length, position)
         if len(data) < min(need, end - position):
             raise BadFrame(f"the file ends at {position + len(data)}")
         return memoryview(data)

@@ -36,6 +36,14 @@ class FakeReadJob:
             self.entries.append(copy)
 
 
+def _joined(entries: Sequence[Entry]) -> Entry:
+    first = entries[0]
+    if len(entries) == 1:
+        return first
+    payload = b"".join(entry.payload() for entry in entries)
+    return Entry(first.term, first.index, first.kind, (payload,), len(payload), 0, first.base_offset, sum(entry.record_count for entry in entries))
+
+
 class FakeLog:
     """Entries from index 1. Those below `memory_from` are only "on disk".
 
@@ -53,6 +61,7 @@ class FakeLog:
         self.group_id: GroupId = group_id(TOPIC_ID, 0)
         self.all: list[Entry] = []
         self.first_index = 1
+        self.joined_together = 1  # entries that a joined read returns as one; all must be DATA
         self.memory_from = 1
         self.flushed_index = 0
 
@@ -133,9 +142,11 @@ class FakeLog:
     def read_job(self, low: int, max_bytes: int, for_client: bool = False) -> FakeReadJob:
         return FakeReadJob(self._bounded(low, max_bytes))
 
-    def read_job_at_offset(self, offset: int, max_bytes: int) -> FakeReadJob:
+    def read_job_at_offset(self, offset: int, max_bytes: int, joined: bool = False) -> FakeReadJob:
         index = self._holder(offset)
-        return FakeReadJob(self._bounded(index, max_bytes) if index is not None else ())
+        entries = self._bounded(index, max_bytes) if index is not None else []
+        step = self.joined_together if joined else 1
+        return FakeReadJob([_joined(entries[start : start + step]) for start in range(0, len(entries), step)])
 
     def read_job_at_timestamp(self, timestamp_ms: int) -> FakeReadJob:
         """An exact time index for the entries on disk, with one entry per piece."""

@@ -68,8 +68,9 @@ def test_the_entry_of_a_slow_consumer_stays_beside_a_fast_one():
         assert cache.find(GROUP, 2, 100)
 
 
+@pytest.mark.parametrize("joined_together", [1, 3])
 @pytest.mark.parametrize("seed", range(examples(5)))
-def test_any_sequence_of_reads_returns_the_bytes_of_the_log(seed):
+def test_any_sequence_of_reads_returns_the_bytes_of_the_log(seed, joined_together):
     chance, replica = random.Random(seed), Replica()
     replica.lead()
     for _ in range(40):
@@ -79,6 +80,7 @@ def test_any_sequence_of_reads_returns_the_bytes_of_the_log(seed):
         replica.commit()
     expected = [replica.read(offset, 1 << 30).chunks for offset in range(replica.partition.high_watermark)]
     replica.group.log.memory_from = replica.group.log.last_index - 2
+    replica.group.log.joined_together = joined_together
     for _ in range(200):
         offset, max_bytes = chance.randrange(len(expected)), chance.choice([70_000, 200_000, 600_000])
         found = b"".join(replica.read(offset, max_bytes).chunks)
@@ -86,6 +88,20 @@ def test_any_sequence_of_reads_returns_the_bytes_of_the_log(seed):
         assert replica.read_cache.size_bytes <= replica.read_cache.max_bytes
     replica.partition.on_compacted(())
     assert replica.read_cache.size_bytes == 0
+
+
+def test_joined_entries_that_overlap_in_the_cache_repeat_no_batch():
+    replica = Replica()
+    replica.lead()
+    for _ in range(6):
+        replica.produce(batch())
+    expected = b"".join(replica.read(0, 1 << 20).chunks)
+    replica.group.log.memory_from = replica.group.log.last_index + 1
+    replica.group.log.joined_together = 4
+    replica.read(2, 4 * len(batch()))
+    replica.read(0, 4 * len(batch()))
+    assert [(found.base_offset, found.record_count) for found in replica.read_cache.find(GROUP, 0, 1 << 20)] == [(0, 4), (2, 4)]
+    assert b"".join(replica.read(0, 1 << 20).chunks) == expected
 
 
 @pytest.fixture
