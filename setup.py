@@ -42,6 +42,7 @@ COMPILED = (
     "chronik/_base/errors",
     "chronik/_kafka/records/batch",
     "chronik/_kafka/records/control",
+    "chronik/_kafka/records/reader",
     "chronik/_kafka/records/record_scan",
     "chronik/_kafka/records/schema_scan",
     "chronik/_kafka/protocol/fetch",
@@ -139,11 +140,19 @@ COMPILED = (
     "broker/network/turns",
     "broker/node/parts/events",
     "broker/replicas/memory",
+    "broker/coordinator/groups/offsets",
+    "broker/coordinator/groups/records",
+    "broker/coordinator/groups/state",
+    "broker/coordinator/runtime/backlog",
+    "broker/coordinator/runtime/limits",
     "broker/coordinator/runtime/partitioning",
+    "broker/coordinator/runtime/reader",
+    "broker/coordinator/runtime/shard",
     "broker/handlers/fetch",
     "broker/serving/fetch_pass",
     "broker/serving/fetch_session",
     "broker/serving/fetch_sessions",
+    "broker/handlers/offset_commit",
     "broker/handlers/produce",
     "broker/serving/authorization",
     "broker/serving/services",
@@ -163,7 +172,7 @@ COMPILED = (
     "broker/shares/state/attempts",
     "broker/shares/state/ledger",
 )
-"""The modules that every produce and fetch request or every job runs through, and what they pass to each other (docs/adr/0045)."""
+"""The modules that every produce, fetch and offset commit or every job runs through, and what they pass to each other (docs/adr/0045)."""
 
 FLAGS = ["-fvisibility=hidden", "-fno-plt", "-w", "-Wno-all"]
 """For GCC and Clang: direct calls between the C files; no search for warnings in generated code."""

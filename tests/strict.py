@@ -5,19 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from broker.coordinator.runtime.shard import Shard
+from broker.coordinator.runtime import shard
 
 
-def _raise(shard: Shard, text: str, error: Exception) -> None:
-    raise error
+class _RaisingLogger:
+    """Takes the place of the shard's logger, because the methods of a compiled class cannot be replaced."""
+
+    def error(self, *_: object, exc_info: Exception) -> None:
+        raise exc_info
 
 
 @contextmanager
 def strict_coordinators() -> Iterator[None]:
     """Raise unexpected errors in operations of coordinators, instead of logging them."""
-    honest = Shard._report
-    Shard._report = _raise  # type: ignore[method-assign]
+    honest = shard.logger
+    shard.logger = _RaisingLogger()  # type: ignore[assignment]
     try:
         yield
     finally:
-        Shard._report = honest  # type: ignore[method-assign]
+        shard.logger = honest

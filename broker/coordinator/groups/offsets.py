@@ -10,7 +10,7 @@ with `require_stable` returns UNSTABLE_OFFSET_COMMIT for their partitions (KIP-4
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.membership import FindGroup
@@ -28,6 +28,7 @@ RESERVE_SHARE = 6
 COPIED_EPOCH = -2
 """Stored as the leader epoch of an offset that a mirror has copied. Clients get -1: the source's epochs mean nothing here."""
 PENDING_FULL = "the offsets of open transactions have reached their limit; try again"
+_NO_ERROR: Final = ErrorCode.NONE
 TopicPartition = tuple[str, int]
 
 
@@ -95,10 +96,8 @@ class OffsetManager:
             if len(value.metadata.encode()) > metadata_bytes_max:
                 errors[topic, partition] = ErrorCode.OFFSET_METADATA_TOO_LARGE
                 continue
-            errors[topic, partition] = ErrorCode.NONE
-            if value.commit_timestamp_ms < 0:
-                value = value._replace(commit_timestamp_ms=now_ms)
-            records.append(offset_record(OffsetKey(request.group_id, topic, partition), value))
+            errors[topic, partition] = _NO_ERROR
+            records.append(offset_record(OffsetKey(request.group_id, topic, partition), value, now_ms))
         if new_bytes:
             new_bytes += sum(map(len, {topic for topic, _ in request.offsets if entry is None or topic not in entry.offsets}))
         if new_bytes and not (self._has_room(entry is None) and self._limit.admits(new_bytes + text_bytes(request.group_id))):

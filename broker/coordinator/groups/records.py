@@ -9,60 +9,28 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from broker.coordinator.groups.stored import StoredGroup as StoredGroup
+from broker.coordinator.groups.stored import StoredMember as StoredMember
+from broker.coordinator.groups.stored import StoredOffset as StoredOffset
 from broker.coordinator.runtime.limits import STRING_BYTES_MAX
 from broker.coordinator.runtime.machine import Write
 from broker.coordinator.runtime.reader import Reader, RecordFormatError
 
-OFFSET_KEY_VERSION = 1
-OFFSET_VALUE_VERSION = 3
+OFFSET_KEY_VERSION: Final = 1
+OFFSET_VALUE_VERSION: Final = 3
 GROUP_KEY_VERSION = 2
 GROUP_VALUE_VERSION = 3
-NEWEST_VALUE_VERSION = 4
+NEWEST_VALUE_VERSION: Final = 4
 MANAGED_TYPES = range(3, 24)
 """Kafka's record types of consumer, share and streams groups. The type stands in the place of the key's version."""
-TOPIC_ID_HEADER = "topic.id"
+TOPIC_ID_HEADER: Final = "topic.id"
 
-_SHORT = struct.Struct(">h")
-_INT = struct.Struct(">i")
-_LONG = struct.Struct(">q")
-_OFFSET_HEAD = struct.Struct(">hqi")
-
-
-class StoredOffset(NamedTuple):
-    """A committed offset. `record_offset`: offset of its record; the later record wins. `expire_timestamp_ms` -1: the broker's retention time
-    applies. `topic_id` b"" = unknown."""
-
-    offset: int
-    leader_epoch: int
-    metadata: str
-    commit_timestamp_ms: int
-    expire_timestamp_ms: int = -1
-    topic_id: bytes = b""
-    record_offset: int = -1
-
-
-class StoredMember(NamedTuple):
-    member_id: str
-    instance_id: str | None
-    client_id: str
-    client_host: str
-    rebalance_timeout_ms: int
-    session_timeout_ms: int
-    subscription: bytes
-    assignment: bytes
-
-
-class StoredGroup(NamedTuple):
-    """A group after its last completed rebalance. `protocol` and `leader` are None while it is empty."""
-
-    protocol_type: str
-    generation_id: int
-    protocol: str | None
-    leader: str | None
-    state_timestamp_ms: int
-    members: tuple[StoredMember, ...]
+_SHORT: Final = struct.Struct(">h")
+_INT: Final = struct.Struct(">i")
+_LONG: Final = struct.Struct(">q")
+_OFFSET_HEAD: Final = struct.Struct(">hqi")
 
 
 class OffsetKey(NamedTuple):
@@ -101,20 +69,24 @@ def tombstones(keys: Iterable[bytes]) -> list[Write]:
     return [Write(key, None) for key in sorted(keys, reverse=True)]
 
 
-def offset_record(key: OffsetKey, value: StoredOffset) -> Write:
-    """`expire_timestamp_ms` ≥ 0, a retention time set by the client, needs value version 1, which has no leader epoch."""
+def offset_record(key: OffsetKey, value: StoredOffset, now_ms: int = -1) -> Write:
+    """`expire_timestamp_ms` ≥ 0, a retention time set by the client, needs value version 1, which has no leader epoch.
+
+    `now_ms`: the commit timestamp of a value that has none.
+    """
+    committed_ms = value.commit_timestamp_ms if value.commit_timestamp_ms >= 0 else now_ms
     headers = ((TOPIC_ID_HEADER, value.topic_id),) if value.topic_id else ()
     if value.expire_timestamp_ms >= 0:
         body = b"".join(
             (
                 struct.pack(">hq", 1, value.offset),
                 _string(value.metadata),
-                struct.pack(">qq", value.commit_timestamp_ms, value.expire_timestamp_ms),
+                struct.pack(">qq", committed_ms, value.expire_timestamp_ms),
             )
         )
     else:
         head = _OFFSET_HEAD.pack(OFFSET_VALUE_VERSION, value.offset, value.leader_epoch)
-        body = b"".join((head, _string(value.metadata), _LONG.pack(value.commit_timestamp_ms)))
+        body = b"".join((head, _string(value.metadata), _LONG.pack(committed_ms)))
     return Write(offset_key(key), body, headers)
 
 
@@ -179,7 +151,7 @@ def decode_key(data: bytes) -> OffsetKey | GroupKey | None:
     return GroupKey(reader.text()) if version == GROUP_KEY_VERSION else None
 
 
-def decode_offset(data: bytes, headers: Sequence[tuple[str, bytes | None]] = ()) -> StoredOffset:
+def decode_offset(data: bytes, headers: Sequence[tuple[str, bytes | None]] = (), record_offset: int = -1) -> StoredOffset:
     """Raises RecordFormatError."""
     reader = Reader(data)
     version = _value_version(reader)
@@ -188,10 +160,17 @@ def decode_offset(data: bytes, headers: Sequence[tuple[str, bytes | None]] = ())
     metadata = reader.text()
     committed = reader.int64()
     expires = reader.int64() if version == 1 else -1
-    topic_id = next((content for name, content in headers if name == TOPIC_ID_HEADER and content is not None), b"")
+    topic_id = _topic_id(headers)
     if reader.flexible and not topic_id:
         topic_id = reader.tags().get(0, b"")
-    return StoredOffset(offset, leader_epoch, metadata, committed, expires, topic_id)
+    return StoredOffset(offset, leader_epoch, metadata, committed, expires, topic_id, record_offset)
+
+
+def _topic_id(headers: Sequence[tuple[str, bytes | None]]) -> bytes:
+    for name, content in headers:
+        if name == TOPIC_ID_HEADER and content is not None:
+            return content
+    return b""
 
 
 def decode_group(data: bytes) -> StoredGroup:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -27,6 +27,7 @@ from broker.coordinator.groups.records import (
     is_managed_key,
     offset_record,
 )
+from broker.coordinator.groups.stored import CapturedGroup
 from broker.coordinator.runtime.machine import Applied, Write
 from broker.coordinator.runtime.reader import RecordFormatError
 from broker.memory import text_bytes
@@ -40,25 +41,13 @@ SKIPPED = Trouble("group_record_skipped", "check the offsets of the groups; the 
 STATE_VERSION = 2
 _CLASSIC_STATE_VERSION = 1
 _RECORD_BYTES = 50
-_OFFSET_BYTES = 60
+_OFFSET_BYTES: Final = 60
 _MEMBER_BYTES = 150
 _GROUP_MEMORY_BYTES = 800
 _MEMORY_FACTOR = 4
 
-_Offsets = list[tuple[str, list[tuple[int, StoredOffset]]]]
-_Pending = list[tuple[int, list[tuple[str, int, StoredOffset]]]]
-
-
-class _Captured(NamedTuple):
-    group_id: str
-    group: StoredGroup | None
-    offsets: _Offsets
-    pending: _Pending
-    managed: dict[bytes, bytes] | None = None
-
-
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(tuple[int, list[_Captured]])
+_decoder = msgspec.msgpack.Decoder(tuple[int, list[CapturedGroup]])
 
 
 def size_of(offset: StoredOffset | None, topic: str = "") -> int:
@@ -248,7 +237,7 @@ class GroupsState:
 
     def _replay_offset(self, key: OffsetKey, record: Applied) -> None:
         group_id, topic, partition = key
-        value = None if record.value is None else decode_offset(record.value, record.headers)._replace(record_offset=record.offset)
+        value = None if record.value is None else decode_offset(record.value, record.headers, record.offset)
         entry = self._begin(group_id)
         if value is None:
             entry.drop(topic, partition)

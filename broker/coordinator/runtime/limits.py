@@ -5,10 +5,12 @@ Strings in requests are not longer, but ids that a coordinator builds from them 
 
 from __future__ import annotations
 
+from typing import Final
+
 from chronik._kafka.errors import ErrorCode, KafkaError
 
-STRING_BYTES_MAX = 32_767
-_UTF8_BYTES_PER_CHARACTER = 4
+STRING_BYTES_MAX: Final = 32_767
+_UTF8_BYTES_PER_CHARACTER: Final = 4
 
 
 def is_storable(text: str | None) -> bool:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
+from typing import Final
 
-_SHORT, _INT, _LONG = struct.Struct(">h"), struct.Struct(">i"), struct.Struct(">q")
+_unpack_int: Final[Callable[[bytes, int], tuple[int]]] = struct.Struct(">i").unpack_from
+_unpack_long: Final[Callable[[bytes, int], tuple[int]]] = struct.Struct(">q").unpack_from
 
 
 class RecordFormatError(ValueError):
@@ -21,13 +24,13 @@ class Reader:
         self._position = position
         self.flexible = flexible
 
-    def _number(self, form: struct.Struct) -> int:
-        end = self._position + form.size
-        if end > len(self._data):
-            raise RecordFormatError(f"truncated at byte {self._position} of {len(self._data)}")
-        number: int = form.unpack_from(self._data, self._position)[0]
-        self._position = end
-        return number
+    def _pass_number(self, size_bytes: int) -> int:
+        """Move behind the next number, and return its position."""
+        start = self._position
+        if start + size_bytes > len(self._data):
+            raise RecordFormatError(f"truncated at byte {start} of {len(self._data)}")
+        self._position = start + size_bytes
+        return start
 
     @property
     def at_end(self) -> bool:
@@ -37,13 +40,15 @@ class Reader:
         return int.from_bytes(self._take(1), signed=True)
 
     def int16(self) -> int:
-        return self._number(_SHORT)
+        at = self._pass_number(2)
+        unsigned = self._data[at] << 8 | self._data[at + 1]
+        return unsigned if unsigned < 0x8000 else unsigned - 0x10000
 
     def int32(self) -> int:
-        return self._number(_INT)
+        return _unpack_int(self._data, self._pass_number(4))[0]
 
     def int64(self) -> int:
-        return self._number(_LONG)
+        return _unpack_long(self._data, self._pass_number(8))[0]
 
     def _varint(self) -> int:
         value = shift = 0
@@ -106,4 +111,8 @@ class Reader:
         return struct.unpack(f">{count}i", self._take(4 * count))
 
     def tags(self) -> dict[int, bytes]:
-        return {self._varint(): self._take(self._varint()) for _ in range(self._varint())}
+        found: dict[int, bytes] = {}
+        for _ in range(self._varint()):
+            tag = self._varint()
+            found[tag] = self._take(self._varint())
+        return found

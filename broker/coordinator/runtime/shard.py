@@ -20,7 +20,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from broker.coordinator.runtime.backlog import Backlog
 from broker.coordinator.runtime.machine import NO_PRODUCER, OPERATION_BYTES_MAX, Applied, LostError, Machine, Outcome, WallTime
@@ -33,7 +33,7 @@ from chronik._base.errors import DamageError, check
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.records.batch import CONTROL_BIT, HEADER, HEADER_BYTES, LOG_OVERHEAD_BYTES, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
-from chronik._kafka.records.reader import Record, read_batch
+from chronik._kafka.records.reader import OpenBatch, Record
 from raft.api import Clock
 from wal.entry import Buffer
 
@@ -47,8 +47,9 @@ RUN_PER_TURN = TURN // CHANGE
 """Waiting operations of a key that run in one turn of the event loop."""
 REPLICAS_WAIT_MS = 2_500
 """An append that is committed but not on min.insync.replicas fails after one to two of these intervals (Kafka: offsets.commit.timeout.ms, 5 s)."""
-_RECORD_OVERHEAD_BYTES = 32
+_RECORD_OVERHEAD_BYTES: Final = 32
 _KEY_LOGGED = 100
+_NO_ERROR: Final = ErrorCode.NONE
 
 R = TypeVar("R")
 
@@ -149,13 +150,13 @@ class Shard:
     def _replay_batch(self, batch: memoryview, attributes: int, producer_id: int, producer_epoch: int) -> None:
         machine = self.machine
         if attributes & CONTROL_BIT:
-            for record in read_batch(batch):
+            for record in OpenBatch(batch):
                 if record.key is not None and len(record.key) >= 4 and record.key[2:4] in (b"\x00\x00", b"\x00\x01"):
                     machine.replay_marker(producer_id, producer_epoch, record.key[2:4] == b"\x00\x01")
             return
         if not attributes & TRANSACTIONAL_BIT:
             producer_id = producer_epoch = -1
-        for offset, timestamp_ms, key, value, headers in read_batch(batch):
+        for offset, timestamp_ms, key, value, headers in OpenBatch(batch):
             machine.replay(Applied(offset, timestamp_ms, key, value, headers, producer_id, producer_epoch))
 
     def on_leadership(self, leading: bool) -> None:
@@ -205,7 +206,7 @@ class Shard:
         (retry)."""
         leads, serves = self._log.leadership() if self._log is not None else (False, False)
         if serves and self._leading and not self.loading:
-            return ErrorCode.NONE
+            return _NO_ERROR
         return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if leads else ErrorCode.NOT_COORDINATOR
 
     @property
@@ -229,7 +230,7 @@ class Shard:
         `request_bytes`: size of the client's request, which the callbacks keep alive.
         """
         error = self.refusal()
-        if error is not ErrorCode.NONE:
+        if error is not _NO_ERROR:
             failed(KafkaError(error))
             return
         operation = _Operation(key, run, done, failed, shared, waiting_request_bytes(max(request_bytes, len(key))))
@@ -256,8 +257,8 @@ class Shard:
         except KafkaError as error:
             self._fail(operation, error)
             return
-        except Exception as error:  # noqa: BLE001 - only this operation fails
-            self._fail_unexpected(operation, error)
+        except Exception as unexpected:  # noqa: BLE001 - only this operation fails
+            self._fail_unexpected(operation, unexpected)
             return
         if not outcome.records and not outcome.again and not (outcome.chained and lock.chained):
             self._finish(operation, outcome.response)
@@ -292,8 +293,8 @@ class Shard:
             operation.done(response)
         except KafkaError as error:
             self._fail(operation, error)
-        except Exception as error:  # noqa: BLE001 - as in `_run`
-            self._fail_unexpected(operation, error)
+        except Exception as unexpected:  # noqa: BLE001 - as in `_run`
+            self._fail_unexpected(operation, unexpected)
 
     def _fail(self, operation: _Operation, error: KafkaError) -> None:
         try:

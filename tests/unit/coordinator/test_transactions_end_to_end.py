@@ -82,6 +82,7 @@ def caught(seeds: int = SEEDS) -> bool:
     return False
 
 
+@pytest.mark.interpreted("replaces a method of Shard")
 def test_mutant_response_before_commit(monkeypatch: pytest.MonkeyPatch) -> None:
     honest = Shard._run
 

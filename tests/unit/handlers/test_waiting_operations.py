@@ -11,6 +11,7 @@ from tests.unit.handlers.rights import CASES, build
 NAMES = ("JOIN_GROUP", "SYNC_GROUP", "HEARTBEAT", "LEAVE_GROUP", "OFFSET_COMMIT", "OFFSET_FETCH", "DELETE_GROUPS", "OFFSET_DELETE")
 
 
+@pytest.mark.interpreted("replaces a method of Backlog")
 @pytest.mark.parametrize("name", NAMES)
 def test_the_backlog_counts_the_whole_request(name, monkeypatch):
     api, counted = SERVED_APIS[ApiKey[name]], []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -41,7 +42,7 @@ def read(log, offset, max_bytes, joined):
 
 def records_of(entries):
     data = [entry for entry in entries if entry.kind == EntryKind.DATA]
-    assert all(entry.base_offset == before.base_offset + before.record_count for before, entry in zip(data, data[1:], strict=False))
+    assert all(entry.base_offset == before.base_offset + before.record_count for before, entry in pairwise(data))
     assert all(entry.size == len(entry.payload()) for entry in data)
     return data[0].base_offset, sum(entry.record_count for entry in data), b"".join(entry.payload() for entry in data)
 
