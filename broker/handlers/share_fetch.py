@@ -8,7 +8,6 @@ have no unfinished job waits so much longer, or until the next request of its se
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
 from functools import partial
 
 from broker.io.timer_wheel import Slot
@@ -31,7 +30,8 @@ from broker.serving.shares import (
 from broker.settings import int_setting
 from broker.shares.delivery.dispatch import Dispatch
 from broker.shares.delivery.fetch import Delivery, Demand
-from broker.shares.delivery.partition_queues import PartitionQueues
+from broker.shares.delivery.fetched_partitions import Watch
+from broker.shares.delivery.queue import Queue
 from broker.shares.reading.loader import READS_MAX
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.share_fetch import (
@@ -76,7 +76,8 @@ def handle(services: Services, request: Request, body: ShareFetchRequest, reply:
 
 
 class _PendingFetch:
-    """`_due`: partitions to look at. `_waiting`: those that had nothing; each is due again when it wakes the request.
+    """`_due`: partitions to look at. `_waiting`: those whose jobs it could not have; each is due again when it wakes the request. The session watches
+    those without jobs.
 
     `_offered`: estimated bytes of each partition, while they are fewer than `_bytes_min` together. `_loading`: those that wait for a read,
     with its weight.
@@ -92,7 +93,7 @@ class _PendingFetch:
         self._bytes_min = body.min_bytes if body.min_bytes > 1 and body.max_wait_ms > 0 else 0
         self._offered: dict[GroupId, int] = {}
         self._due: OrderedDict[GroupId, None] = OrderedDict()
-        self._waiting: dict[GroupId, tuple[PartitionQueues, Callable[[], None]]] = {}
+        self._waiting: dict[GroupId, Watch] = {}
         self._loading: dict[GroupId, int] = {}
         self._deliveries: dict[GroupId, Delivery] = {}
         self._problems: dict[GroupId, Problem] = {}
@@ -101,6 +102,8 @@ class _PendingFetch:
         self._expired = body.max_wait_ms <= 0
         self._scheduled = False
         self._timer: Slot | None = None
+        self._named = session.partitions.all() if body.share_session_epoch == OPEN else []
+        """The partitions of a session's first request, in its order."""
         self._epoch = session.epoch
         self._may_idle = body.idle_wait_ms > 0
         """It does so at most once."""
@@ -114,15 +117,23 @@ class _PendingFetch:
         if services.throttling.active:
             throttle_ms, demand.size_bytes = services.throttling.fetch_limits(request, demand.size_bytes)
         session = self._share.session
-        if throttle_ms or not session.partitions:
+        if throttle_ms or not session.partitions.size:
             self.respond()
             return
         request.on_end = self._release
-        self._due.update(session.partitions)
+        session.partitions.check_terms(self._terms())
+        session.partitions.listeners[self._wake] = None
+        self._due.update(session.partitions.due)
         first = session.take_first(self._share.shares.context.clock.now_ms())
         if first is not None and first in self._due:
             self._due.move_to_end(first, last=False)
         self._look()
+
+    def _terms(self) -> tuple[object, ...]:
+        """Return all that decides the result of an empty queue, apart from its partition. The metadata has the settings and the ACLs."""
+        services = self._share.services
+        rights = services.authorizer.rights(self._share.request.connection)
+        return services.broker.image.version, rights, services.broker.partitions.lease_version()
 
     def _look(self) -> None:
         share, demand, budget = self._share, self._demand, self._share.services.budget
@@ -172,21 +183,17 @@ class _PendingFetch:
             self._deliveries[partition_id] = delivery
             session.holding[partition_id] = None
             session.unfinished = partition_id if queue.is_inside_large_batch() else None
-            if partition_id in session.partitions:  # the others come first next time
-                session.partitions[partition_id] = session.partitions.pop(partition_id)
+            session.partitions.end_turn(partition_id)
             return
         elif queue.reads:
             self._loading[partition_id] = queue.reads
-        wake = partial(self._wake, partition_id)
-        self._waiting[partition_id] = queues, wake
-        queues.waiters.add(wake)
-        queues.partition.add_waiter(wake)
+        is_quiet = _is_empty(queue) and session.partitions.maybe_rest(partition_id, queues)
+        if not is_quiet:
+            self._waiting[partition_id] = Watch(queues, partial(self._wake, partition_id))
 
     def _stop_waiting(self, partition_id: GroupId) -> None:
         if partition_id in self._waiting:
-            queues, wake = self._waiting.pop(partition_id)
-            queues.waiters.remove(wake)
-            queues.partition.remove_waiter(wake)
+            self._waiting.pop(partition_id).cancel()
 
     def _wake(self, partition_id: GroupId) -> None:
         if self._is_idle:
@@ -215,8 +222,7 @@ class _PendingFetch:
         is_last_request = session.epoch == self._epoch and not session.ended
         if self._due or not is_last_request or not self._share.shares.sessions.allows_idle_waits:
             return False
-        queues = (one.queues.get(session.group) for one, _ in self._waiting.values())
-        return all(queue is not None and queue.open and not queue.jobs().unfinished for queue in queues)
+        return all(_is_empty(watch.queues.queues.get(session.group)) for watch in self._waiting.values())
 
     def _begin_idling(self) -> None:
         self._may_idle = False
@@ -250,6 +256,7 @@ class _PendingFetch:
         if self._is_idle:
             self._stop_idling()
         self._stop_timer()
+        self._share.session.partitions.listeners.pop(self._wake, None)
         for partition_id in list(self._waiting):
             self._stop_waiting(partition_id)
 
@@ -258,7 +265,8 @@ class _PendingFetch:
         self._release()
         self._problems = self._refusals | self._problems
         share = self._share
-        named = share.session.partitions if self._body.share_session_epoch == OPEN else {**self._deliveries, **self._problems, **share.acknowledged}
+        is_first = self._body.share_session_epoch == OPEN
+        named = self._named if is_first else {**self._deliveries, **self._problems, **share.acknowledged}
         topics: dict[bytes, list[PartitionData]] = {}
         for partition_id in named:
             topic_id, index = topic_and_index(partition_id)
@@ -283,6 +291,13 @@ class _PendingFetch:
                 for first, stop, count, ending in delivery.acquired
             ]
         return result
+
+
+def _is_empty(queue: Queue | None) -> bool:
+    if queue is None or not queue.open or queue.reads:
+        return False
+    is_busy = queue.ledger.locked_records or queue.ledger.ready_count  # much cheaper than the counts
+    return not is_busy and not queue.jobs().unfinished
 
 
 API = Api(

@@ -67,7 +67,7 @@ class Services:
         self.sampler = sampler
         self.authentication = Authentication(broker, dispatcher)
         self.authorizer = Authorizer(dispatcher.stats, broker.static_settings)
-        self.authorizer.on_change = sessions.wake_all
+        self.authorizer.on_change = self._wake_fetches
         self.throttling = Throttling(broker, dispatcher)
         self.long_responses = LongResponses(dispatcher, CodecThread(budget.account("large requests")))
         self.loggers = BrokerLoggers(broker.node_id)
@@ -76,6 +76,10 @@ class Services:
         dispatcher.stats.pushed_by_clients = self.client_metrics.families
         self.reading = budget.account("fetches")
         self._hosts: dict[str, tuple[Mapping[int, BrokerImage], ClientHosts]] = {}  # by listener, with the brokers that they were made of
+
+    def _wake_fetches(self) -> None:
+        self.sessions.wake_all()
+        self.broker.shares.sessions.wake_all()
 
     def topic(self, key: TopicKey) -> TopicImage | None:
         """Find a topic by name or id. `__meta` is not visible to clients."""

@@ -96,6 +96,7 @@ class PartitionQueues:
         self.lacks_unused_groups = False
         self._remove(group)
         self.write(group, done)
+        self.waiters.wake()
 
     def _remove(self, group: str) -> None:
         if (queue := self.queues.pop(group, None)) is not None:

@@ -8,6 +8,7 @@ from broker.coordinator.groups.share.member import check_ids
 from broker.network.request import ClientConnection
 from broker.settings import int_setting
 from broker.shares.base.context import ShareContext
+from broker.shares.delivery.fetched_partitions import FetchedPartitions
 from broker.shares.delivery.table import QueueTable
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.sharing import CLOSE, EPOCH_MAX, CallRules
@@ -55,8 +56,7 @@ class Session:
         self.calls = CallRules()
         self.away_ms = 0
         """The connection has been closed for this long."""
-        self.partitions: dict[GroupId, None] = {}
-        """They are in the order of their turns."""
+        self.partitions = FetchedPartitions()
         self.holding: dict[GroupId, None] = {}
         """The member may have locks in these partitions."""
         self.unfinished: GroupId | None = None
@@ -98,6 +98,11 @@ class Sessions:
         self.allows_idle_waits = False
         for session in self._sessions.values():
             session.note_change()
+
+    def wake_all(self) -> None:
+        """Let the fetches look at their quiet partitions, too. Call it when rights have changed."""
+        for session in self._sessions.values():
+            session.partitions.wake_all()
 
     def note_request(self, connection: ClientConnection) -> None:
         """Note a sign of life, which counts for all sessions of the connection."""
@@ -143,11 +148,12 @@ class Sessions:
 
     def update(self, session: Session, added: Iterable[GroupId], forgotten: Iterable[GroupId]) -> None:
         """Change the partitions of a session. Raises KafkaError, after which the session is gone."""
-        before = len(session.partitions)
-        session.partitions.update(dict.fromkeys(added))
+        before = session.partitions.size
+        for partition_id in added:
+            session.partitions.add(partition_id)
         for partition_id in forgotten:
-            session.partitions.pop(partition_id, None)
-        self._partition_count += len(session.partitions) - before
+            session.partitions.remove(partition_id)
+        self._partition_count += session.partitions.size - before
         if self._partition_count > PARTITIONS_MAX:
             self.end(session)
             self._context.note_refused_session(session.group)
@@ -158,7 +164,8 @@ class Sessions:
             session.ended = True
             session.note_change()
             del self._sessions[session.group, session.member]
-            self._partition_count -= len(session.partitions)
+            self._partition_count -= session.partitions.size
+            session.partitions.clear()
             for partition_id in session.holding:
                 self._table.abandon(partition_id, session.group, session.member)
 
