@@ -1,1 +1,1 @@
-"""Real Django applications from PyPI, which differ from their releases only in their settings."""
+"""Real applications from PyPI, which differ from their releases only in their settings."""

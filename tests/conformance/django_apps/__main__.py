@@ -1,16 +1,25 @@
-"""`python -m tests.conformance.django_apps [NAME ...]`: Wagtail on `chronik.django`, and pretalx on Celery, each with three nodes and kill -9.
+"""`python -m tests.conformance.django_apps [NAME ...]`: Wagtail on `chronik.django`; pretalx, pretix and Airflow on Celery. Each has three nodes.
 
-Downloads go to `~/.cache/chronik-applications`. Before Python 3.13, that version comes from conda-forge. The exit status is 0 if all have passed.
+Downloads go to `~/.cache/chronik-applications`. Redis and Python 3.13 come from conda-forge if they are missing. pretix and Airflow
+need PostgreSQL. The exit status is 0 if none has failed.
 """
 
 import argparse
 import sys
 from functools import partial
 
+from benchmarks.postgres import find_programs
 from tests.conformance.applications.__main__ import outcome
-from tests.conformance.django_apps import pretalx, wagtail
+from tests.conformance.django_apps import airflow, pretalx, pretix, wagtail
 
-CHECKS = {"wagtail": partial(wagtail.check, outbox=False), "wagtail-outbox": partial(wagtail.check, outbox=True), "pretalx": pretalx.check}
+CHECKS = {
+    "wagtail": partial(wagtail.check, outbox=False),
+    "wagtail-outbox": partial(wagtail.check, outbox=True),
+    "pretalx": pretalx.check,
+    "pretix": pretix.check,
+    "airflow": airflow.check,
+}
+NEED_POSTGRES = ("pretix", "airflow")
 
 
 def main():
@@ -21,7 +30,8 @@ def main():
         parser.error(f"there is no check {', '.join(unknown)}; choose from {', '.join(CHECKS)}")
     outcomes = []
     for name in names:
-        outcomes.append(outcome(CHECKS[name], []))
+        lacks_postgres = name in NEED_POSTGRES and find_programs() is None
+        outcomes.append(outcome(CHECKS[name], ["PostgreSQL"] if lacks_postgres else []))
         print(f"{outcomes[-1]} ({name})", flush=True)
     return 1 if "FAILED" in outcomes else 0
 

@@ -1,27 +1,32 @@
 """Installs an application into an environment of its own, and runs its processes against a cluster."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
 import time
 from contextlib import suppress
 
+import psutil
+
 from tests.conformance.applications.programs import CACHE, PATIENCE_S
 from tests.packaging import conda
+from tests.packaging.build import clean_environment, turn_to_build
 from tests.processes import ROOT, EndedError, wait_until
 
-CLIENT_NEEDS = ("crc32c", "cramjam", "msgspec")
-"""They are the dependencies of the light installation. Chronik itself comes from this checkout."""
+FOREIGN_VARIABLES = ("PYTHON", "CHRONIK", "DJANGO", "CELERY", "PRETALX", "PRETIX", "AIRFLOW")
 
 
 def install(requirement):
-    """Returns the environment's Python. Later runs use it again."""
+    """Install it with the light build of this checkout, and return the environment's Python. Later runs use the environment again."""
     python = sys.executable if sys.version_info[:2] in ((3, 13), (3, 14)) else conda.python("3.13", CACHE)
-    environment = CACHE / requirement.replace("==", "-")
+    environment = CACHE / re.sub(r"(\[.*])?==", "-", requirement)
     uv = [sys.executable, "-m", "uv", "--quiet", "--no-config"]
     subprocess.run([*uv, "venv", "--allow-existing", "--python", python, environment], check=True)
-    subprocess.run([*uv, "pip", "install", "--python", environment, requirement, *CLIENT_NEEDS], check=True)
+    packages = ["--compile-bytecode", "--reinstall-package=chronik", requirement, ROOT / "client"]
+    with turn_to_build():
+        subprocess.run([*uv, "pip", "install", "--python", environment, *packages], env=clean_environment(), check=True)
     return environment / "bin" / "python"
 
 
@@ -31,9 +36,9 @@ class Site:
     def __init__(self, python, folder, cluster):
         self.folder = folder
         self.cluster = cluster
-        self.url = "chronik://" + cluster.bootstrap.replace(",", ";")
-        self.variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "CHRONIK", "DJANGO", "PRETALX"))}
-        self.variables |= {"PYTHONPATH": str(folder), "PYTHONUNBUFFERED": "1", "CHRONIK_URL": self.url}
+        self.url = ";".join(f"chronik://{address}" for address in cluster.bootstrap.split(","))
+        self.variables = {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_VARIABLES)}
+        self.variables |= {"PYTHONUNBUFFERED": "1"}
         self._python = python
         self._processes = {}
         folder.mkdir()
@@ -48,10 +53,9 @@ class Site:
             error.add_note(f"{log.name}:\n" + "\n".join(line[:300] for line in self.log(log.stem).splitlines()[-40:]))
 
     def configure(self, settings):
-        """Add Chronik, and a module of settings that imports the application's own."""
-        (self.folder / "chronik").symlink_to(ROOT / "chronik")
+        """Add a module of settings that imports the application's own, for `chronik.django`."""
         (self.folder / "chronik_settings.py").write_text(settings)
-        self.variables["DJANGO_SETTINGS_MODULE"] = "chronik_settings"
+        self.variables |= {"PYTHONPATH": str(self.folder), "DJANGO_SETTINGS_MODULE": "chronik_settings", "CHRONIK_URL": self.url}
 
     def run(self, *arguments):
         done = subprocess.run([self._python, *arguments], cwd=self.folder, env=self.variables, capture_output=True, text=True, check=False)
@@ -64,9 +68,14 @@ class Site:
             self._processes[name] = subprocess.Popen([self._python, *arguments], cwd=self.folder, env=self.variables, process_group=0, **streams)
 
     def kill(self, name):
+        """Kill it as a power cut would: with its children, also those that have left its process group."""
         process = self._processes.pop(name)
+        children = psutil.Process(process.pid).children(recursive=True) if process.poll() is None else []
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
+        for child in children:
+            with suppress(psutil.NoSuchProcess):
+                child.kill()
         process.wait()
 
     def finish(self, name):
