@@ -1,6 +1,6 @@
 """`python -m tests.conformance.django_apps [NAME ...]`: Wagtail on `chronik.django`; pretalx, pretix and Airflow on Celery. Each has three nodes.
 
-Downloads go to `~/.cache/chronik-applications`. Redis and Python 3.13 come from conda-forge if they are missing. pretix and Airflow
+Downloads go to `~/.cache/chronik-applications`. Redis and Python 3.13 come from conda-forge if they are missing. Those on Celery
 need PostgreSQL. The exit status is 0 if none has failed.
 """
 
@@ -19,7 +19,7 @@ CHECKS = {
     "pretix": pretix.check,
     "airflow": airflow.check,
 }
-NEED_POSTGRES = ("pretix", "airflow")
+NEED_POSTGRES = ("pretalx", "pretix", "airflow")
 
 
 def main():

@@ -24,9 +24,8 @@ import itertools, os, sys, time
 
 for number in itertools.count():
     name = f"{{sys.argv[1]}}{{number}}"
-    began = time.monotonic()
     order(name)
-    print(f"ordered {{name}} {{time.monotonic() - began:.1f}}")
+    print(f"ordered {{name}}")
     if os.path.exists("stop") or sys.argv[1] != "steady":
         break
     pause()
@@ -74,14 +73,13 @@ class Trial:
         self._hang(self._cluster.nodes[1])
         self._hang(self._leader_after_the_first())
         site.finish("sender")
-        self._wait_for(set(self._orders()), "each order")
+        self._wait_for(self._orders(), "each order")
         site.wait_until("the end of each task", lambda: not self._jobs("--running") and not self._jobs("--waiting"))
         assert self._jobs("--dead") == [], "the failure of a node has made dead letters"
         assert not self._cluster.surprises(), self._cluster.surprises()
         repeated = [name for name, count in Counter(self._application.done()).items() if count > 1]
         assert self._application.acks_late or not repeated, f"tasks without acks_late ran twice: {repeated}"
-        orders = self._orders()
-        return f"{len(orders)} orders are done, {letters} after a resend and {len(repeated)} twice; the slowest call took {max(orders.values())} s"
+        return f"{len(self._orders())} orders are done, {letters} after a resend and {len(repeated)} twice"
 
     def _kill_worker(self):
         """Kill it while each of its processes is in a task. Returns the number of dead letters."""
@@ -95,7 +93,7 @@ class Trial:
         assert set(interrupted.values()) == {application.held_task}, interrupted
         site.start("worker", *application.worker)
         letters = 0 if application.acks_late else self._resend(interrupted)
-        self._wait_for(set(self._orders()), "the orders from before the kill of the worker")
+        self._wait_for(self._orders(), "the orders from before the kill of the worker")
         return letters
 
     def _resend(self, interrupted):
@@ -131,9 +129,9 @@ class Trial:
         self._wait_for_new_orders(f"orders after node {node.node} goes on")
 
     def _orders(self):
-        """Return the seconds that the call for each order took, by its name."""
+        """Return the names of the orders that the application has accepted."""
         lines = [*self._site.log("sender").split("\n")[:-1], *self._orders_of_new_processes]
-        return {line.split()[1]: float(line.split()[2]) for line in lines if line.startswith("ordered ")}
+        return {line.split()[1] for line in lines if line.startswith("ordered ")}
 
     def _wait_for(self, orders, what):
         try:
@@ -144,7 +142,7 @@ class Trial:
 
     def _wait_for_new_orders(self, what):
         began_s = time.monotonic()
-        earlier = set(self._orders())
+        earlier = self._orders()
         self._site.wait_until(what, lambda: len(set(self._application.done()) - earlier) >= 3)
         print(f"  {what}: after {time.monotonic() - began_s:.0f} s", flush=True)
 

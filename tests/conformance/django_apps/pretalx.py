@@ -1,13 +1,14 @@
 """pretalx sends a mail for each reset of a password, in a task without `acks_late`. It is configured only by its own variables."""
 
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
+from benchmarks.postgres import Postgres, find_programs
 from tests.conformance.django_apps.deployment import Site, install
 from tests.conformance.django_apps.faults import CONCURRENCY, Application, Trial
 from tests.conformance.django_apps.services import mail_sink, redis_url
 from tests.processes import ProcessCluster
 
-REQUIREMENT = "pretalx==2026.2.1"
+REQUIREMENT = "pretalx[postgres]==2026.2.1"
 SETUP = """
 import os
 import django
@@ -35,12 +36,22 @@ WORKER = ("-m", "celery", "-A", "pretalx.celery_app", "worker", f"--concurrency=
 
 def check(folder):
     python = install(REQUIREMENT)
-    with ProcessCluster(folder) as cluster, mail_sink() as sink, redis_url(folder) as redis, Site(python, folder / "site", cluster) as site:
+    with ExitStack() as stack:
+        postgres = stack.enter_context(Postgres(find_programs(), "fsync=off"))
+        redis = stack.enter_context(redis_url(folder))
+        sink = stack.enter_context(mail_sink())
+        cluster = stack.enter_context(ProcessCluster(folder))
+        site = stack.enter_context(Site(python, folder / "site", cluster))
         site.variables |= {
             "PRETALX_CELERY_BROKER": site.url,
             "PRETALX_CELERY_BACKEND": f"{redis}/1",
             "PRETALX_REDIS": f"{redis}/0",
             "PRETALX_DATA_DIR": str(site.folder / "data"),
+            "PRETALX_DB_TYPE": "postgresql",
+            "PRETALX_DB_HOST": "127.0.0.1",
+            "PRETALX_DB_PORT": str(postgres.port),
+            "PRETALX_DB_NAME": "postgres",
+            "PRETALX_DB_USER": "postgres",
             "PRETALX_MAIL_HOST": "127.0.0.1",
             "PRETALX_MAIL_PORT": str(sink.server_address[1]),
             "CELERY_SKIP_CHECKS": "1",  # they want the built files of the web pages
