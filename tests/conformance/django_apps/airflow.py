@@ -1,6 +1,6 @@
 """Airflow's CeleryExecutor runs a workflow of two parallel tasks for each order, with `acks_late`. It is configured only by its own variables.
 
-For several tasks at once, the scheduler sends from new processes, and allows each send one second.
+For several tasks at once, the scheduler sends from new processes, and allows each send one second. So the last check needs a quiet machine.
 """
 
 import secrets
@@ -81,7 +81,8 @@ def check(folder):
 
         verdict = Trial(Application(site, SENDER, WORKER, "celery.default", done, holding, "execute_workload", acks_late=True)).run()
         retried = {f"held-{run}-{task}" for run, task in database.execute("select run_id, task_id from task_instance where try_number > 1")}
-        assert retried == held(), f"only the killed worker's tasks may fail, which are {held()}, but these were tried again: {retried}"
+        troubles = "\n".join(line[:300] for line in site.log("scheduler").splitlines() if "Error" in line or "state failed" in line)
+        assert retried == held(), f"only the killed worker's tasks may fail, but the difference is {retried ^ held()}:\n{troubles}"
         return verdict
 
 
