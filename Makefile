@@ -193,7 +193,7 @@ containers: $(STAMP)
 	$(BIN)/python -m tests.containers.run $(TESTS)
 	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py
 
-SUITES := kafka_python java kafka_tests logins consumer_groups streams_groups queues celery_tests mirror mirror_maker registry admin_api applications django_apps sql
+SUITES := kafka_python java kafka_tests wide logins consumer_groups streams_groups queues celery_tests mirror mirror_maker registry admin_api applications django_apps sql
 SUITE ?= kafka_python
 
 # Clients, tools and test suites of other projects, selected by SUITE=name. They are downloaded when they are run. ONLY=flink selects a part of applications.
