@@ -13,12 +13,12 @@ import org.apache.kafka.metadata.LeaderRecoveryState;
 
 /** The methods of Kafka's metadata cache that a node's answer to a Metadata request can serve. */
 public record Metadata(Node node) {
-    /** Tests wait for this after they create a topic. Kafka's new partitions have leaders at once, so it waits for the elections. */
+    /** Tests wait for this after they create a topic. Kafka's new partitions have a leader and a full ISR at once, so it waits for those. */
     public Optional<Integer> numPartitions(String name) {
-        boolean canElect = Cluster.running().size() == Cluster.nodes.size();
+        boolean areAllRunning = Cluster.running().size() == Cluster.nodes.size();
         return node.topic(name).map(topic -> {
-            boolean isElecting = canElect && topic.partitions().stream().anyMatch(partition -> partition.leaderId() < 0);
-            return isElecting ? -1 : topic.partitions().size();
+            boolean isStarting = areAllRunning && !topic.partitions().stream().allMatch(Metadata::isSettled);
+            return isStarting ? -1 : topic.partitions().size();
         });
     }
 
@@ -58,6 +58,10 @@ public record Metadata(Node node) {
 
     public boolean hasAliveBroker(int id) {
         return getAliveBrokerNode(id, null).isPresent();
+    }
+
+    private static boolean isSettled(MetadataResponsePartition partition) {
+        return partition.leaderId() >= 0 && partition.isrNodes().containsAll(partition.replicaNodes());
     }
 
     private Optional<MetadataResponsePartition> partition(String name, int index) {

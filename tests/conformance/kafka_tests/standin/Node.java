@@ -123,6 +123,10 @@ public class Node {
         return new KafkaConfig(settings, false);
     }
 
+    public int brokerId() {
+        return config().nodeId();
+    }
+
     public String clusterId() {
         return metadata(List.of()).orElseThrow().clusterId();
     }
