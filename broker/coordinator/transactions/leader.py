@@ -83,17 +83,22 @@ class Leader:
             deadline_ms = self._clock.now_ms() + transaction.timeout_ms
             self._open[name] = _Open((transaction.producer_id, transaction.epoch), deadline_ms)
         if state in DECIDED and name not in self._jobs:
-            job = self._jobs[name] = MarkerJob(transaction, self.machine.term, partial(self._complete, transaction))
+            job = self._jobs[name] = MarkerJob(transaction, self.machine.term, partial(self._markers_committed, transaction))
             self._sender().begin(job)
         elif state in IDLE:
             self._jobs.pop(name, None)
-            waiting = self._idle_waiters.pop(name, None)
-            if waiting is not None:
-                _call_all(waiting)
+            _call_all(self._idle_waiters.pop(name, []))
+
+    def _markers_committed(self, transaction: Transaction) -> None:
+        """Run the waiting requests first, because the completion can share the entry of one of them."""
+        name = transaction.transactional_id
+        self.machine.markers_committed(name, self._wall_time_ms())
+        _call_all(self._idle_waiters.pop(name, []))
+        self._complete(transaction)
 
     def _complete(self, transaction: Transaction) -> None:
         """Write that the transaction is complete, after all partitions have their markers."""
-        name, producer = transaction.transactional_id, (transaction.producer_id, transaction.epoch)
+        name = transaction.transactional_id
         machine = self.machine
 
         def failed(error: KafkaError) -> None:
@@ -105,7 +110,7 @@ class Leader:
             if job is not None and job.transaction is transaction:
                 self._complete(transaction)
 
-        machine.shard.submit(name, lambda: machine.complete(name, producer, self._wall_time_ms()), lambda done: None, failed)
+        machine.shard.submit(name, partial(machine.complete, name), lambda done: None, failed)
 
     def committing(self) -> tuple[int, ...]:
         """The producers whose commits are decided, but not complete."""
@@ -117,7 +122,7 @@ class Leader:
         return [self.machine.transactions[name] for name in (*self._open, *self._jobs)]
 
     def when_idle(self, transactional_id: str, limit_ms: int, then: Callable[[], None]) -> None:
-        """Call `then` once: when the transaction is complete, when leadership is lost, or after `limit_ms`."""
+        """Call `then` once: when the transaction's markers are committed, when leadership is lost, or after `limit_ms`."""
         waiting = self._idle_waiters.setdefault(transactional_id, [])
         waiting.append(then)
 

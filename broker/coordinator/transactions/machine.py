@@ -1,6 +1,6 @@
 """State machine of one partition of `__transaction_state`.
 
-Operations read applied state and return records; only `replay` changes state. The rules are Kafka's (KIP-98, KIP-360, KIP-890): the epoch fences old
+Operations read applied state and return records; only `replay` changes it. The rules are Kafka's (KIP-98, KIP-360, KIP-890): the epoch fences old
 producers; a written decision is final, and the current coordinator completes it; with transaction.version 2 the end of each transaction bumps the
 epoch, so that a late write cannot enter the next transaction. Pure: time and new producer ids are passed in.
 """
@@ -71,11 +71,15 @@ class TransactionMachine:
 
     While leading, `changed` is called with each transaction that changes; when leadership begins, with each that is not complete. `has_room`: see
     `Coordinators`.
+
+    `_completions`: only on the leader, the next state of each decided transaction whose markers are all committed. The first operation that writes
+    stores it in front of its own record. So a producer that begins its next transaction at once needs one entry less.
     """
 
     __slots__ = (
         "_captured",
         "_changed",
+        "_completions",
         "_leading",
         "_offsets",
         "_on_depose",
@@ -101,6 +105,7 @@ class TransactionMachine:
         self.size_bytes = self.memory_bytes = 0
         self.has_room: Callable[[bool], bool] = lambda new: True
         self._captured: bytes | None = None
+        self._completions: dict[str, Transaction] = {}
         self._changed = changed
         self._on_lead = on_lead
         self._on_depose = on_depose
@@ -131,6 +136,8 @@ class TransactionMachine:
         self._offsets[transactional_id] = record.offset
         self._count(transactional_id, 1)
         self.commits += transaction.state is TransactionState.PREPARE_COMMIT
+        if transaction.state not in DECIDED:  # a renewal repeats the decision
+            self._completions.pop(transactional_id, None)
         if self._leading:
             self._changed(transaction)
 
@@ -184,7 +191,12 @@ class TransactionMachine:
 
     def depose(self) -> None:
         self._leading = False
+        self._completions.clear()
         self._on_depose()
+
+    def _current(self, transactional_id: str) -> Transaction | None:
+        """Return the state from which a producer's request continues."""
+        return self._completions.get(transactional_id) or self.transactions.get(transactional_id)
 
     def init_producer(
         self, transactional_id: str, timeout_ms: int, expected: Producer | None, new_producer_id: int, now_ms: int, first_new_id: int = 0
@@ -195,7 +207,7 @@ class TransactionMachine:
         An open transaction is aborted first. The client gets CONCURRENT_TRANSACTIONS and retries. A producer id below `first_new_id` may come from
         a restored disk, and a running producer may have its next epoch. So a new instance gets another id.
         """
-        known = self.transactions.get(transactional_id)
+        known = self._current(transactional_id)
         if known is None:
             if self.size_bytes > STATE_BYTES_MAX or not self.has_room(True):
                 return _refuse(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # clients retry, and idle ids make room
@@ -232,7 +244,7 @@ class TransactionMachine:
         self, transactional_id: str, producer: Producer, partitions: Iterable[TopicPartition], client_version: int, now_ms: int
     ) -> Outcome[Answer]:
         """AddPartitionsToTxn, AddOffsetsToTxn, and the partitions that Produce v12 adds implicitly."""
-        known = self.transactions.get(transactional_id)
+        known = self._current(transactional_id)
         refused = _check_producer(known, producer)
         if refused is not None or known is None:
             return _refuse(refused or ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -258,7 +270,7 @@ class TransactionMachine:
 
     def end(self, transactional_id: str, producer: Producer, commit: bool, client_version: int, new_producer_id: int, now_ms: int) -> Outcome[Answer]:
         """EndTxn: write the decision. The response does not wait for the markers."""
-        known = self.transactions.get(transactional_id)
+        known = self._current(transactional_id)
         if known is None:
             return _refuse(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         state = known.state
@@ -289,16 +301,20 @@ class TransactionMachine:
             return self._decide(known, commit, client_version, new_producer_id, now_ms)  # an empty transaction; the epoch is bumped anyway
         return _refuse(ErrorCode.INVALID_TXN_STATE)
 
-    def complete(self, transactional_id: str, producer: Producer, now_ms: int) -> Outcome[bool]:
-        """Complete the transaction after all markers of `producer` are written. False: it is complete already, or has another decision now."""
-        known = self.transactions.get(transactional_id)
-        if known is None or known.state not in DECIDED or (known.producer_id, known.epoch) != producer:
-            return Outcome(False)
+    def markers_committed(self, transactional_id: str, now_ms: int) -> None:
+        """Allow the decided transaction to be completed, by `complete` or by its producer's next request."""
+        known = self.transactions[transactional_id]
+        check(known.state in DECIDED, f"transactional id {transactional_id!r} has markers in the state {known.state.name}")
         state = TransactionState.COMPLETE_COMMIT if known.state is TransactionState.PREPARE_COMMIT else TransactionState.COMPLETE_ABORT
         changed = known._replace(state=state, partitions=frozenset(), updated_ms=now_ms)
         if known.next_producer_id != _NONE:
             changed = changed._replace(producer_id=known.next_producer_id, epoch=0, previous_producer_id=known.producer_id, next_producer_id=_NONE)
-        return self._write(known, changed, True)
+        self._completions[transactional_id] = changed
+
+    def complete(self, transactional_id: str) -> Outcome[bool]:
+        """Store that the transaction is complete. False: that is stored already, or markers are missing."""
+        completion = self._completions.get(transactional_id)
+        return Outcome(False) if completion is None else Outcome(True, (_record_of(completion),))
 
     def abort_timed_out(self, transactional_id: str, producer: Producer, new_producer_id: int, now_ms: int) -> Outcome[Answer]:
         """Abort the open transaction of `producer` after its timeout, and fence the producer."""
@@ -343,7 +359,14 @@ class TransactionMachine:
         check(after.state in NEXT[state], f"transactional id {after.transactional_id!r} cannot go from {state.name} to {after.state.name}")
         same = before is not None and before.producer_id == after.producer_id
         check(before is None or not same or after.epoch >= before.epoch, f"the epoch of {after.transactional_id!r} must not decrease")
-        return Outcome(response, (Write(encode_key(after.transactional_id), encode_value(after)),))
+        completion = self._completions.get(after.transactional_id)
+        if completion is None:
+            return Outcome(response, (_record_of(after),))
+        return Outcome(response, (_record_of(completion), _record_of(after)))
+
+
+def _record_of(transaction: Transaction) -> Write:
+    return Write(encode_key(transaction.transactional_id), encode_value(transaction))
 
 
 def _refuse(error: ErrorCode) -> Outcome[Answer]:

@@ -12,7 +12,7 @@ from broker.coordinator.runtime.machine import Applied, Outcome
 from broker.coordinator.transactions import machine
 from broker.coordinator.transactions.machine import Answer, ProducerIdNeededError, TransactionMachine
 from broker.coordinator.transactions.records import decode_key, decode_value, encode_key, encode_value
-from broker.coordinator.transactions.state import EPOCH_EXHAUSTED, EPOCH_MAX, Transaction, TransactionState
+from broker.coordinator.transactions.state import DECIDED, EPOCH_EXHAUSTED, EPOCH_MAX, Transaction, TransactionState
 from chronik._base.errors import DamageError
 from chronik._kafka.errors import ErrorCode
 from tests.examples import examples
@@ -58,7 +58,9 @@ class Steps:
             return self.apply(self.machine.end(TX, producer, commit, version, next(self.ids), self.now))
 
     def complete(self) -> bool:
-        return self.apply(self.machine.complete(TX, (self.state.producer_id, self.state.epoch), self.now))
+        if self.state.state in DECIDED:
+            self.machine.markers_committed(TX, self.now)
+        return self.apply(self.machine.complete(TX))
 
     def time_out(self, producer: tuple[int, int]) -> None:
         try:
@@ -352,3 +354,46 @@ def test_open_transactions_are_limited_in_size(t: Steps, monkeypatch: pytest.Mon
     assert t.add((producer.producer_id, producer.epoch), ("u", 0)) is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     again = t.machine.add_partitions(TX, (producer.producer_id, producer.epoch), many, 0, t.now)
     assert again.response.error is ErrorCode.NONE, "nothing new"
+
+
+def with_markers(version=0):
+    """Commit a transaction, whose markers are then committed. Returns the steps and the producer of the next transaction."""
+    t = Steps()
+    first = t.init()[1:]
+    t.add(first, version=version)
+    producer = t.end(first, version=version)[1:]
+    assert t.add(producer) is ErrorCode.CONCURRENT_TRANSACTIONS and not t.machine.complete(TX).records
+    t.machine.markers_committed(TX, t.now)
+    return t, producer
+
+
+@pytest.mark.parametrize("version", [0, 2])
+def test_the_next_transaction_stores_the_completion_with_its_own_record(version):
+    t, producer = with_markers(version)
+    outcome = t.machine.add_partitions(TX, producer, [P1], version, t.now)
+    assert [decode_value(TX, write.value).state for write in outcome.records] == [S.COMPLETE_COMMIT, S.ONGOING]
+    t.apply(outcome)
+    assert t.state.partitions == {P1}
+
+
+def test_a_late_completion_does_not_complete_the_next_decision_of_the_same_epoch():
+    t, producer = with_markers()
+    t.add(producer)
+    t.end(producer, commit=False)
+    assert not t.apply(t.machine.complete(TX))
+    assert t.state.state is S.PREPARE_ABORT
+
+
+def test_a_completion_outlasts_a_refused_request_and_a_renewal():
+    t, producer = with_markers()
+    assert t.add((producer[0], producer[1] + 1)) is ErrorCode.PRODUCER_FENCED
+    t.apply(Outcome(None, tuple(t.machine.records_below(TX, t.offset))))
+    assert t.apply(t.machine.complete(TX))
+    assert t.state.state is S.COMPLETE_COMMIT
+
+
+def test_a_completion_ends_with_the_leadership():
+    t, producer = with_markers()
+    t.machine.depose()
+    t.machine.lead(2)
+    assert t.add(producer) is ErrorCode.CONCURRENT_TRANSACTIONS

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -70,6 +71,35 @@ def test_without_faults_every_commit_succeeds(seed: int) -> None:
     world.check()
     client.check()
     assert len(client.committed) == 15 and client.unknown == []
+
+
+@pytest.mark.parametrize("bumps", [False, True])
+def test_a_transaction_that_follows_at_once_shares_an_entry_with_the_completion_of_the_last(bumps):
+    world = World(1, bumps=bumps, loss=0)
+    client = Client(world)
+    client.init()
+    state = world.replicated[TRANSACTIONS_TOPIC, 0]
+    log = state.groups[state.leader].log
+    held = []
+    receive = MarkerReceiver.receive
+    with patch.object(MarkerReceiver, "receive", lambda *arguments: held.append(arguments)):
+        client.transfer("first")
+        world.clock.advance(10)
+        decided_index = log.last_index
+        answers = []
+        world.services[state.leader].add_partitions(TX, client.producer, [(DATA, 0)], answers.append)
+        world.clock.advance(10)
+    assert held and not answers
+    for arguments in held:
+        receive(*arguments)
+    world.clock.advance(100)
+    assert answers == [Answer()]
+    assert [entry.record_count for entry in log.all[decided_index:]] == [2]
+    client.transfer("second")
+    world.heal()
+    world.check()
+    client.check()
+    assert client.committed == ["first", "second"]
 
 
 def caught(seeds: int = SEEDS) -> bool:
