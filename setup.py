@@ -84,6 +84,7 @@ COMPILED = (
     "raft/core/state",
     "raft/api",
     "raft/backlog",
+    "raft/calls",
     "raft/catching_up",
     "raft/context",
     "raft/driver",

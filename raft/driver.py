@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from raft import log_messages
 from raft.api import Clock, Disk, DriverEvents, Lane, Network, StateMachine
 from raft.backlog import Backlog
+from raft.calls import Calls
 from raft.catching_up import CatchingUp
 from raft.closed_machine import ClosedMachine
 from raft.context import Context
@@ -107,7 +108,8 @@ class Driver:
         self.flushing = Flushing(context, self.groups, store, self.post, events.on_flush, settings.gather_ms)
         self._sessions = Sessions(context, self.groups, self.post, self.elections, self._backlog, world.network, events)
         declining = Declining(context, self.groups, store, self.post, settings.essential_topics)
-        receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events, store, declining)
+        self.calls = Calls(context)
+        receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events, store, declining, self.calls)
         self.ask = receiving.ask
         # Methods of `raft.api.NetworkHandler`, bound directly to save a call per message.
         self.on_request: Callable[[int, Lane, memoryview], None] = receiving.on_request
@@ -405,6 +407,8 @@ class Driver:
     def on_session_lost(self, peer: int, lane: Lane, outgoing: bool, refused: bool) -> None:
         if not self.context.stopped:
             self._sessions.lost(peer, lane, outgoing, refused)
+            if outgoing and lane == Lane.CONTROL:
+                self.calls.on_session_lost(peer)
             self.context.schedule_turn()  # wakes an idle driver
 
     def on_ready(self) -> None:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from raft.api import Lane
 from raft.core.message import Message
 from raft.slack import DELAYS_PER_RESPONSE, Slack
-from raft.wire import LeaderNews
+from raft.wire import Call, LeaderNews
 from wal.entry import GroupId
 
 NEVER: Final = -1
@@ -80,8 +80,11 @@ class Peer:
         "beat_ms",
         "beat_to_answer",
         "beats",
+        "call_responses",
+        "calls",
         "carried",
         "congested",
+        "control_session",
         "data_acked",
         "data_echoed",
         "data_flushed",
@@ -97,6 +100,7 @@ class Peer:
         "lease_extra_ms",
         "news",
         "node",
+        "open_call_bytes",
         "orphans",
         "out",
         "promise_ms",
@@ -122,6 +126,10 @@ class Peer:
         self.waiting_bytes = 0  # entries of the appends in `requests`
         self.reading_bytes = 0  # upper limit of the entries that are being read from disk for this peer
         self.news: dict[GroupId, LeaderNews] = {}
+        self.calls: dict[int, Call] = {}  # our calls that are not sent yet, by number (`raft.calls`)
+        self.open_call_bytes = 0  # our calls that have no reply yet
+        self.call_responses: list[Call] = []
+        self.control_session = 0  # changes when the peer's control session begins or ends
         self.beat = 0
         self.beat_ms = NEVER  # when it was sent
         self.beats: deque[tuple[int, int]] = deque(maxlen=BEATS_REMEMBERED)
@@ -155,7 +163,7 @@ class Peer:
 
     def needs_every_beat(self) -> bool:
         """Whether the peer follows one of our groups, has to hear something, or has not responded lately."""
-        return bool(self.agreed or self.news or self.requests[Lane.CONTROL]) or self.silent or self.acked_ms == NEVER
+        return bool(self.agreed or self.news or self.calls or self.requests[Lane.CONTROL]) or self.silent or self.acked_ms == NEVER
 
     def delay_ms(self, now_ms: int) -> int:
         """How much longer than the network needs the oldest heartbeat has waited for its response."""
@@ -214,3 +222,5 @@ class Peer:
             self.carried = False
         else:
             self.beat_to_answer = 0
+            self.call_responses = []
+            self.control_session += 1

@@ -124,10 +124,10 @@ class Post:
         for peer in self.peers.values():
             data_requests, control_requests = peer.requests
             data_answers, control_answers = peer.answers
-            if control_requests and not peer.congested and network.ready(peer.node, Lane.CONTROL, True):
-                self._send_batch(peer, Lane.CONTROL, Batch(self._last_requests(peer)))
+            if (control_requests or peer.calls) and not peer.congested and network.ready(peer.node, Lane.CONTROL, True):
+                self._send_batch(peer, Lane.CONTROL, self._last_requests(peer))
             beat = peer.beat_to_answer
-            if (beat or control_answers) and network.ready(peer.node, Lane.CONTROL, False):
+            if (beat or control_answers or peer.call_responses) and network.ready(peer.node, Lane.CONTROL, False):
                 peer.beat_to_answer = 0
                 self._send_answers(peer, Lane.CONTROL, beat)  # notices in the outbox must arrive before the response to the heartbeat
             if data_requests and self._may_send_data(peer) and network.ready(peer.node, Lane.DATA, True):
@@ -177,27 +177,38 @@ class Post:
                 return False
             messages = messages[MESSAGES_MAX:]
         promise_ms = peer.promise_ms if number and lane == Lane.CONTROL else 0
-        if not self.network.send_answer(peer.node, lane, encode_batch(self.identity, Batch(messages, number, None, promise_ms))):
+        batch = Batch(messages, number, None, promise_ms)
+        if peer.call_responses and lane == Lane.CONTROL:
+            batch.calls = peer.call_responses
+        if not self.network.send_answer(peer.node, lane, encode_batch(self.identity, batch)):
             peer.answers[lane] = messages
             return False
+        if batch.calls:
+            peer.call_responses = []
         return True
 
-    def _last_requests(self, peer: Peer) -> Outbox:
-        """Take the waiting requests of the control lane. If they fill more than one message, all but the last are sent here."""
+    def _last_requests(self, peer: Peer) -> Batch:
+        """Take the waiting requests and calls of the control lane. If they fill more than one message, all but the last are sent here."""
         messages, peer.requests[Lane.CONTROL] = peer.requests[Lane.CONTROL], []
         while len(messages) > MESSAGES_MAX:
             self._send_batch(peer, Lane.CONTROL, Batch(messages[:MESSAGES_MAX]))
             messages = messages[MESSAGES_MAX:]
-        return messages
+        batch = Batch(messages)
+        if peer.calls:
+            batch.calls = list(peer.calls.values())
+            peer.calls.clear()
+        return batch
 
     def beat(self, peer: Peer) -> None:
         """Send one heartbeat, with everything that waits on the control lane and as many announcements as fit."""
-        messages = self._last_requests(peer)
+        batch = self._last_requests(peer)
         news, peer.news = peer.news, {}
         if len(news) > MESSAGES_MAX:
             peer.news = dict(islice(news.items(), MESSAGES_MAX, None))
             news = dict(islice(news.items(), MESSAGES_MAX))
-        self._send_batch(peer, Lane.CONTROL, Batch(messages, peer.next_beat(self.clock.now_ms()), list(news.values())))
+        batch.beat = peer.next_beat(self.clock.now_ms())
+        batch.news = list(news.values())
+        self._send_batch(peer, Lane.CONTROL, batch)
         if log.isEnabledFor(logging.DEBUG):
             log_messages.heartbeat_sent(peer.node)
 

@@ -9,6 +9,7 @@ from typing import Final
 from chronik._base.errors import ConflictError
 from raft import log_messages
 from raft.api import DriverEvents, Lane
+from raft.calls import Calls
 from raft.context import Context
 from raft.core.core import Role
 from raft.core.message import Message, MessageType
@@ -46,6 +47,7 @@ class Receiving:
         events: DriverEvents,
         store: WalStore,
         declining: Declining,
+        calls: Calls,
     ) -> None:
         self._context = context
         self._cluster_id = cluster_id
@@ -55,6 +57,7 @@ class Receiving:
         self._events = events
         self._store = store
         self._declining = declining
+        self._calls = calls
 
     def on_request(self, node: int, lane: Lane, data: memoryview) -> None:
         """A message on the session that the peer opened. Raises WireError if it is not a valid message of this peer."""
@@ -84,6 +87,8 @@ class Receiving:
                 context.schedule_turn()
             for news in batch.news:
                 self._events.on_news(node, news)
+            if batch.calls and lane == Lane.CONTROL:
+                self._calls.on_calls(peer, batch.calls)
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             context.fatal(error)
 
@@ -107,6 +112,8 @@ class Receiving:
                         group.answer_reads()
             elif batch.beat:
                 self._data_acked(peer, batch.beat)
+            if batch.calls and lane == Lane.CONTROL:
+                self._calls.on_responses(peer, batch.calls)
         except BaseException as error:  # noqa: BLE001 - any unexpected error stops the node and is logged
             context.fatal(error)
 

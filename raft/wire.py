@@ -23,7 +23,7 @@ from raft.core.replica_id import NO_NODE
 from wal.entry import RANGE, RANGE_BYTES, Buffer, Entry, EntryKind, GroupId
 
 MAX_MESSAGES = 65_536
-"""Limit of messages, entries and announcements in one batch. It limits the memory that decoding allocates."""
+"""Limit of messages, entries, announcements and calls in one batch. It limits the memory that decoding allocates."""
 
 _PREFIX: Final = Struct("<H16sBIBQBQBI")  # fields 1 to 5 with their tags
 _CHECKED: Final = Struct("<16sIQQ")  # what headers_crc covers before the tables
@@ -31,6 +31,7 @@ _MESSAGE: Final = Struct("<20sBBxxI7q")
 _ENTRY: Final = Struct("<BxxxIIIqqq")
 _NEWS: Final = Struct("<20sqIHxx")
 _NODE: Final = Struct("<I")
+_CALL: Final = Struct("<QBxxxI")
 _NOBODY: Final = 0xFFFFFFFF
 
 _TAG_CLUSTER: Final = 0x100A  # and the length, 16
@@ -42,6 +43,7 @@ _TAG_MESSAGES: Final = b"\x32"
 _TAG_ENTRIES: Final = b"\x3a"
 _TAG_NEWS: Final = b"\x42"
 _TAG_ECHO: Final = b"\x49"
+_TAG_CALLS: Final = b"\x52"
 _TAG_PAYLOAD: Final = b"\x7a"
 _PREFIX_TAGS: Final = (_TAG_CLUSTER, _TAG_SENDER, _TAG_INCARNATION, _TAG_BEAT, _TAG_CRC)
 
@@ -79,14 +81,23 @@ class LeaderNews(NamedTuple):
     isr: tuple[int, ...]
 
 
+class Call(NamedTuple):
+    """A call of `raft.calls`, or its response, which repeats `number` and has no `method`."""
+
+    number: int
+    method: str
+    payload: bytes
+
+
 class Batch:
     """Messages from one node to another.
 
     `beat`: sequence number of a heartbeat or data message; the response returns it. 0 = none. `echo`: the same as `beat` of a response, for responses
     that are sent together with requests; in the response to a heartbeat, the ms of a promise (`raft.promises`). 0 = none.
+    `calls`: calls in a request, and their responses in a response; only on the control lane.
     """
 
-    __slots__ = ("beat", "echo", "messages", "news")
+    __slots__ = ("beat", "calls", "echo", "messages", "news")
 
     def __init__(
         self, messages: list[tuple[GroupId, Message]] | None = None, beat: int = 0, news: list[LeaderNews] | None = None, echo: int = 0
@@ -95,6 +106,7 @@ class Batch:
         self.beat = beat
         self.news: list[LeaderNews] = [] if news is None else news
         self.echo = echo
+        self.calls: list[Call] | None = None
 
 
 class NodeIdentity(NamedTuple):
@@ -112,7 +124,7 @@ _identity: Final[Callable[[bytes, int, int], NodeIdentity]] = lru_cache(maxsize=
 class _Fields:
     """The fields of a received message. The tables are copies, because `bytes` are faster to read; the payload stays where it is."""
 
-    __slots__ = ("beat", "cluster_id", "crc", "echo", "entries", "incarnation", "messages", "news", "payload_end", "payload_start", "sender")
+    __slots__ = ("beat", "calls", "cluster_id", "crc", "echo", "entries", "incarnation", "messages", "news", "payload_end", "payload_start", "sender")
 
     def __init__(self) -> None:
         self.cluster_id = b""
@@ -124,6 +136,7 @@ class _Fields:
         self.messages = b""
         self.entries = b""
         self.news = b""
+        self.calls = b""
         self.payload_start = 0
         self.payload_end = 0
 
@@ -171,7 +184,8 @@ def _encode_headers(identity: NodeIdentity, batch: Batch, messages: bytes, entri
     cluster_id, sender, incarnation = identity
     news = _encode_news(batch.news) if batch.news else b""
     echo = batch.echo.to_bytes(8, "little") if batch.echo else b""
-    crc = crc32c(b"".join([_pack_checked(cluster_id, sender, incarnation, batch.beat), messages, entries, news, echo]))
+    calls = _encode_calls(batch.calls) if batch.calls else b""
+    crc = crc32c(b"".join([_pack_checked(cluster_id, sender, incarnation, batch.beat), messages, entries, news, echo, calls]))
     parts = [_pack_prefix(_TAG_CLUSTER, cluster_id, _TAG_SENDER, sender, _TAG_INCARNATION, incarnation, _TAG_BEAT, batch.beat, _TAG_CRC, crc)]
     if echo:
         parts.append(_TAG_ECHO)
@@ -182,6 +196,8 @@ def _encode_headers(identity: NodeIdentity, batch: Batch, messages: bytes, entri
         _add_table(parts, _TAG_ENTRIES, entries)
     if len(news):
         _add_table(parts, _TAG_NEWS, news)
+    if calls:
+        _add_table(parts, _TAG_CALLS, calls)
     if payload_size:
         parts.append(_TAG_PAYLOAD)
         parts.append(_varint(payload_size))
@@ -201,14 +217,17 @@ def decode_batch(data: memoryview) -> tuple[NodeIdentity, Batch]:
         raise WireError(f"the cluster id has {len(fields.cluster_id)} bytes instead of 16")
     checked = _pack_checked(fields.cluster_id, fields.sender, fields.incarnation, fields.beat)
     echo = fields.echo.to_bytes(8, "little") if fields.echo else b""
-    if crc32c(b"".join([checked, fields.messages, fields.entries, fields.news, echo])) != fields.crc:
+    if crc32c(b"".join([checked, fields.messages, fields.entries, fields.news, echo, fields.calls])) != fields.crc:
         raise WireError("the headers of the message do not match their checksum")
     if len(fields.messages) % _MESSAGE_BYTES or len(fields.entries) % _ENTRY_BYTES:
         raise WireError("a table of the message ends with an incomplete row")
     if max(len(fields.messages) // _MESSAGE_BYTES, len(fields.entries) // _ENTRY_BYTES) > MAX_MESSAGES:
         raise WireError(f"more than {MAX_MESSAGES} rows in one message")
     news = _decode_news(fields.news) if len(fields.news) else []
-    return _identity(fields.cluster_id, fields.sender, fields.incarnation), Batch(_decode_messages(fields, data), fields.beat, news, fields.echo)
+    batch = Batch(_decode_messages(fields, data), fields.beat, news, fields.echo)
+    if fields.calls:
+        batch.calls = _decode_calls(fields.calls)
+    return _identity(fields.cluster_id, fields.sender, fields.incarnation), batch
 
 
 def _bytes_of(data: memoryview) -> bytes:
@@ -287,6 +306,34 @@ def _decode_news(data: bytes) -> list[LeaderNews]:
         isr = tuple(node for (node,) in _NODE.iter_unpack(data[position:stop]))
         result.append(LeaderNews(group, term, NO_NODE if leader == _NOBODY else leader, isr))
         position = stop
+    return result
+
+
+def _encode_calls(calls: list[Call]) -> bytes:
+    parts: list[bytes] = []
+    for call in calls:
+        method = call.method.encode("ascii")
+        parts.append(_CALL.pack(call.number, len(method), len(call.payload)))
+        parts.append(method)
+        parts.append(call.payload)
+    return b"".join(parts)
+
+
+def _decode_calls(data: bytes) -> list[Call]:
+    result: list[Call] = []
+    position = 0
+    while position < len(data):
+        method_start = position + _CALL.size
+        if method_start > len(data):
+            raise WireError("incomplete call")
+        if len(result) == MAX_MESSAGES:
+            raise WireError(f"more than {MAX_MESSAGES} calls in one message")
+        number, method_size, payload_size = _CALL.unpack_from(data, position)
+        payload_start = method_start + method_size
+        position = payload_start + payload_size
+        if position > len(data):
+            raise WireError(f"a call claims {method_size + payload_size} bytes, {len(data) - method_start} are left")
+        result.append(Call(number, data[method_start:payload_start].decode("latin-1"), data[payload_start:position]))
     return result
 
 
@@ -370,6 +417,8 @@ def _take_block(fields: _Fields, field: int, data: bytes, start: int, end: int) 
         fields.entries = data[start:end]
     elif field == 8:
         fields.news = data[start:end]
+    elif field == 10:
+        fields.calls = data[start:end]
     elif field == 15:
         fields.payload_start = start
         fields.payload_end = end

@@ -27,7 +27,7 @@ REFUSED: SnapshotError
 FAILED: SnapshotError
 
 class RaftBatch(_message.Message):
-    __slots__ = ("cluster_id", "sender", "incarnation", "beat", "headers_crc", "messages", "entries", "news", "echo", "payload")
+    __slots__ = ("cluster_id", "sender", "incarnation", "beat", "headers_crc", "messages", "entries", "news", "echo", "calls", "payload")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -37,6 +37,7 @@ class RaftBatch(_message.Message):
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     NEWS_FIELD_NUMBER: _ClassVar[int]
     ECHO_FIELD_NUMBER: _ClassVar[int]
+    CALLS_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     sender: int
@@ -47,8 +48,9 @@ class RaftBatch(_message.Message):
     entries: bytes
     news: bytes
     echo: int
+    calls: bytes
     payload: bytes
-    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., incarnation: _Optional[int] = ..., beat: _Optional[int] = ..., headers_crc: _Optional[int] = ..., messages: _Optional[bytes] = ..., entries: _Optional[bytes] = ..., news: _Optional[bytes] = ..., echo: _Optional[int] = ..., payload: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., incarnation: _Optional[int] = ..., beat: _Optional[int] = ..., headers_crc: _Optional[int] = ..., messages: _Optional[bytes] = ..., entries: _Optional[bytes] = ..., news: _Optional[bytes] = ..., echo: _Optional[int] = ..., calls: _Optional[bytes] = ..., payload: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
     __slots__ = ("cluster_id", "topic_id", "partition", "node_id", "incarnation", "index", "term", "total_size", "position", "crc", "data")

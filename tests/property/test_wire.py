@@ -14,7 +14,7 @@ from chronik._base.errors import InvariantError
 from raft import wire
 from raft.core.message import Message, MessageType
 from raft.transport import chronik_raft_pb2 as pb
-from raft.wire import Batch, LeaderNews, NodeIdentity, WireError, decode_batch, encode_batch
+from raft.wire import Batch, Call, LeaderNews, NodeIdentity, WireError, decode_batch, encode_batch
 from tests.examples import examples
 from wal.entry import RANGE_BYTES, Entry, EntryKind, GroupId, group_id
 
@@ -50,7 +50,16 @@ def messages(draw: st.DrawFn) -> Message:
 
 news = st.builds(LeaderNews, group, number, st.integers(0, 2**32 - 2), st.lists(small, max_size=5).map(tuple))
 numbers = st.integers(0, 2**64 - 1)
-batches = st.builds(Batch, st.lists(st.tuples(group, messages()), max_size=6), numbers, st.lists(news, max_size=4), st.just(0) | numbers)
+calls = st.builds(Call, numbers, st.sampled_from(("", "txn.verify")), st.binary(max_size=40))
+
+
+def with_calls(batch: Batch, some: list[Call]) -> Batch:
+    batch.calls = some or None
+    return batch
+
+
+without_calls = st.builds(Batch, st.lists(st.tuples(group, messages()), max_size=6), numbers, st.lists(news, max_size=4), st.just(0) | numbers)
+batches = st.builds(with_calls, without_calls, st.lists(calls, max_size=3))
 
 
 def plain_entry(entry: Entry) -> tuple[object, ...]:
@@ -75,7 +84,7 @@ def plain(batch: Batch) -> object:
         )
         for g, m in batch.messages
     ]
-    return heads, batch.beat, batch.news, batch.echo
+    return heads, batch.beat, batch.news, batch.echo, batch.calls
 
 
 @settings(deadline=None, max_examples=examples(150))
@@ -156,9 +165,9 @@ def test_arbitrary_tables_with_a_valid_checksum(messages_table: bytes, entries: 
         pass
 
 
-def with_tables(messages_table: bytes, entries: bytes = b"", news_table: bytes = b"", payload: bytes = b"") -> memoryview:
-    official = pb.RaftBatch(cluster_id=bytes(16), messages=messages_table, entries=entries, news=news_table, payload=payload)
-    official.headers_crc = crc32c(news_table, crc32c(entries, crc32c(messages_table, crc32c(wire._CHECKED.pack(bytes(16), 0, 0, 0)))))
+def with_tables(messages_table: bytes, entries: bytes = b"", news_table: bytes = b"", payload: bytes = b"", calls: bytes = b"") -> memoryview:
+    official = pb.RaftBatch(cluster_id=bytes(16), messages=messages_table, entries=entries, news=news_table, payload=payload, calls=calls)
+    official.headers_crc = crc32c(wire._CHECKED.pack(bytes(16), 0, 0, 0) + messages_table + entries + news_table + calls)
     return memoryview(official.SerializeToString())
 
 
@@ -191,6 +200,9 @@ def row(kind: int = 1, size: int = 0, crc: int = 0, index: int = 1, offset: int 
         (with_tables(head(count=1), row(size=1, crc=5), payload=b"x"), "checksum"),
         (with_tables(b"", news_table=bytes(35)), "incomplete leader"),
         (with_tables(b"", news_table=wire._NEWS.pack(bytes(20), 1, 1, 65535)), "65535 in-sync"),
+        (with_tables(b"", calls=bytes(15)), "incomplete call"),
+        (with_tables(b"", calls=wire._CALL.pack(1, 3, 2**32 - 1) + b"ask"), "a call claims 4294967298 bytes, 3 are left"),
+        (with_tables(b"", calls=bytes(16 * 65_537)), "more than 65536 calls"),
         (memoryview(b""), "cluster id"),
         (memoryview(b"\x0a\xff\xff\xff\xff\x0f"), "claims"),
         (memoryview(b"\x0a" + b"\xff" * 12), "longer than 10"),
@@ -202,6 +214,12 @@ def row(kind: int = 1, size: int = 0, crc: int = 0, index: int = 1, offset: int 
 def test_error_texts(data: memoryview, text: str) -> None:
     with pytest.raises(WireError, match=text):
         decode_batch(data)
+
+
+def test_calls_have_the_documented_bytes() -> None:
+    rows = bytes.fromhex("0700000000000000 03 000000 02000000") + b"ask" + b"hi"
+    assert official_batch(with_calls(Batch(), [Call(7, "ask", b"hi")])).calls == rows
+    assert decode_batch(with_tables(b"", calls=rows))[1].calls == [Call(7, "ask", b"hi")]
 
 
 def test_checksum_covers_cluster_and_sender() -> None:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from broker.coordinator.transactions.calls import CALL_TIMEOUT_MS
 from broker.coordinator.transactions.wire import Reply
+from raft.calls import TIMEOUT_MS
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -43,7 +43,7 @@ class Calls:
                 near.run(lambda: reply(answer))
 
         out[number] = settle
-        near.call_later(CALL_TIMEOUT_MS, lambda: settle(None))
+        near.call_later(TIMEOUT_MS, lambda: settle(None))
         if not target.up:
             scheduler.at(1000, lambda: settle(None))
             return

@@ -19,6 +19,7 @@ EFFECTS = {
         call_txn.verify checkpoints commit_ILLEGAL_GENERATION commit_UNKNOWN_MEMBER_ID commit_late commit_refused fetched_behind_commit
         group_commits listed member_died member_left member_slept not_shown offsets_unstable producer_killed read_committed request_late
         request_lost transaction_aborted transaction_committed transformed worker_killed worker_slept worker_zombies zombie_fenced
+        session_call_txn.markers session_call_txn.verify session_call_unanswered
     """,
     "consumers": """
         answer_lost classic_in_consumer_group group_commits member_died member_fenced revocation_late upgrades

@@ -4,6 +4,8 @@ partitions of the internal topics, with a simulated clock and simulated calls be
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
+from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -13,7 +15,7 @@ from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTION
 from broker.coordinator.transactions.machine import TransactionMachine
 from broker.coordinator.transactions.markers import MarkerReceiver, SenderParts
 from broker.coordinator.transactions.service import ServiceParts, TransactionService
-from broker.coordinator.transactions.wire import Reply
+from broker.coordinator.transactions.wire import METHOD_MARKERS, METHOD_VERIFY, Reply
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.partition.partition import Partition
@@ -28,6 +30,8 @@ SETTINGS: dict[str, object] = {
     "group.min.session.timeout.ms": 200,
     "group.initial.rebalance.delay.ms": 100,
 }
+SESSION_SHARES = (0.0, 0.5, 1.0)
+"""By seed, the share of calls that try the control session first. The others are unary, as before an upgrade is finalized."""
 
 
 class Hosted:
@@ -41,6 +45,9 @@ class Hosted:
         parts = ServiceParts(node.id, sender, node.wall_time_ms, SETTINGS, lambda done: allocate(node, done))
         self.transactions = TransactionService(parts, MarkerReceiver(node.clock, self._find))
         self.transactions.set_incarnation(node.incarnation)
+        self._random = Random(f"{node.cluster.seed}/{node.id}/{node.incarnation}/calls")
+        for method in (METHOD_MARKERS, METHOD_VERIFY):
+            node.driver.calls.serve(method, partial(self._serve_on_session, method))
         broker: Any = SimpleNamespace(
             node_id=node.id, clock=node.clock, wall_time_ms=node.wall_time_ms, settings=SETTINGS, image=image, partitions=self, leaders=self.leaders
         )
@@ -85,14 +92,25 @@ class Hosted:
     def _send(self, to: int, method: str, payload: bytes, reply: Reply) -> None:
         node = self.node
         if to == node.id:
-            self.transactions.serve(to, method, payload, reply)
+            self.transactions.serve(method, to, payload, reply)
+            return
+        tries_session = self._random.random() < SESSION_SHARES[node.cluster.seed % len(SESSION_SHARES)]
+        if tries_session and node.driver.calls.maybe_call(to, method, payload, partial(self._replied_on_session, reply)):
             return
 
         def serve(target: SimNode, data: bytes, answer: Callable[[bytes], None]) -> None:
             node.cluster.counts[f"call_{method}"] += 1
-            target.hosted.transactions.serve(node.id, method, data, answer)
+            target.hosted.transactions.serve(method, node.id, data, answer)
 
         node.cluster.calls.call(node, to, payload, serve, reply)
+
+    def _serve_on_session(self, method: str, sender: int, payload: bytes, respond: Callable[[bytes], None]) -> None:
+        self.node.cluster.counts[f"session_call_{method}"] += 1
+        self.transactions.serve(method, sender, payload, respond)
+
+    def _replied_on_session(self, reply: Reply, response: bytes | None) -> None:
+        self.node.cluster.counts["session_call_unanswered"] += response is None
+        reply(response)
 
     def on_news(self, sender: int, news: LeaderNews) -> None:
         self.leaders.observe(sender, news)

@@ -1,6 +1,7 @@
 """Connects the transaction coordinators of this node to other nodes and to the controller.
 
-This is the asyncio side of the package. Calls to other nodes run as background tasks; calls to this node are served directly.
+This is the asyncio side of the package. Calls to other nodes travel with Raft's messages (`raft.calls`); calls to this node are served directly.
+A unary call of gRPC remains for older nodes, and for whatever the session cannot take.
 """
 
 from __future__ import annotations
@@ -18,14 +19,15 @@ from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
+from broker.metadata.levels import RELEASE_0_8, is_finalized
 from broker.metadata.operations.controller import Controller
 from broker.metadata.operations.operations import NewTopic
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
+from raft.calls import TIMEOUT_MS, Calls
 from wal.entry import GroupId
 from wal.troubles import Troubles
 
-CALL_TIMEOUT_MS = 3_000
 EXISTS_TIMEOUT_MS = 3_000
 
 Result = TypeVar("Result")
@@ -51,12 +53,15 @@ class TransactionCalls:
         self,
         node: NodeContext,
         find: Callable[[GroupId], MarkerPartition | None],
+        calls: Calls,
         links: Links,
         controller: Controller,
         tasks: Tasks,
         incarnation: int,
     ) -> None:
         self._node_id = node.node_id
+        self._image = node.image
+        self._calls = calls
         self._links = links
         self._controller = controller
         self._tasks = tasks
@@ -65,6 +70,7 @@ class TransactionCalls:
         self.service = TransactionService(parts, MarkerReceiver(node.clock, find))
         self.service.set_incarnation(incarnation)
         for method in (METHOD_MARKERS, METHOD_VERIFY):
+            calls.serve(method, partial(self.service.serve, method))
             links.serve(method, partial(self._serve, method))
 
     def observe(self, partition: int) -> Shard:
@@ -73,14 +79,16 @@ class TransactionCalls:
 
     def send(self, node: int, method: str, payload: bytes, reply: Reply) -> None:
         """Implements `broker.coordinator.transactions.wire.Send`."""
-        if node != self._node_id:
-            self._tasks.spawn(_then(partial(self._links.call, node, method, payload, CALL_TIMEOUT_MS), reply))
-        else:
-            self.service.serve(node, method, payload, reply)
+        if node == self._node_id:
+            self.service.serve(method, node, payload, reply)
+            return
+        is_on_session = is_finalized(self._image(), RELEASE_0_8) and self._calls.maybe_call(node, method, payload, reply)
+        if not is_on_session:
+            self._tasks.spawn(_then(partial(self._links.call, node, method, payload, TIMEOUT_MS), reply))
 
     async def _serve(self, method: str, sender: int, payload: bytes) -> bytes:
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self.service.serve(sender, method, bytes(payload), lambda answer: _complete(future, answer))
+        self.service.serve(method, sender, bytes(payload), lambda answer: _complete(future, answer))
         return await future
 
     def _topic_exists(self, name: str, done: Callable[[bool | None], None]) -> None:

@@ -255,7 +255,7 @@ class TransactionService:
         """Return the transactions that this node coordinates, and that are open or lack markers."""
         return [transaction for leader in self._leading_here() for transaction in leader.unfinished()]
 
-    def serve(self, sender: int, method: str, payload: bytes, reply: Callable[[bytes], None]) -> None:
+    def serve(self, method: str, sender: int, payload: bytes, reply: Callable[[bytes], None]) -> None:
         """Serve a request of `broker.coordinator.transactions.wire` from another node or this one. Calls `reply` once."""
         if method == METHOD_MARKERS:
             self.receiver.receive(sender, payload, reply)

@@ -177,7 +177,7 @@ class Member:
     def _coordinators(self, base: NodeBase) -> tuple[TransactionCalls, Coordination]:
         passed_ms = base.time.passed_ms
         surroundings = NodeContext(base.node_id, base.clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles, passed_ms)
-        transactions = TransactionCalls(surroundings, self._partition, base.links, base.controller, base.tasks, base.incarnation)
+        transactions = TransactionCalls(surroundings, self._partition, self.driver.calls, base.links, base.controller, base.tasks, base.incarnation)
         internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(base.config.seeds))
         coordination = Coordination(
             internal_topics, base.image, base.settings, base.clock, base.wall_time_ms, troubles=base.troubles, passed_ms=passed_ms

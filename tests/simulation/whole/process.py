@@ -20,7 +20,7 @@ from raft.group import RaftGroup
 from tests.memory_filesystem import Keep
 from tests.simulation.files import SimFileSystem
 from tests.simulation.whole.loop import ProcessClock
-from tests.simulation.whole.transport import SimTransport
+from tests.simulation.whole.transport import DelayedCalls, SimTransport
 from tests.simulation.world import SimDisk
 from wal.entry import GroupId
 from wal.settings import WalSettings
@@ -195,6 +195,7 @@ class Process:
         """Allow sessions with peers."""
         if not self.up:
             self.up = True
+            self.member.transactions._calls = DelayedCalls(self)
             self.cluster.on_joined(self)
 
     def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

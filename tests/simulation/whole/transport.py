@@ -62,6 +62,28 @@ class NodeNetwork(SimNetwork):
         super()._connect(dialler, target, lane)
 
 
+class DelayedCalls:
+    """The calls on the sessions of a process (`raft.calls`), with the fault `NodeNetwork.call_delay_us`."""
+
+    def __init__(self, process: Process) -> None:
+        self._network = process.cluster.network
+        self._clock = process.clock
+        self._calls = process.driver.calls
+
+    def maybe_call(self, node: int, method: str, payload: bytes, reply: Callable[[bytes | None], None]) -> bool:
+        delay_of = self._network.call_delay_us
+        delay_us = delay_of(method, payload) if delay_of is not None else 0
+        if not delay_us:
+            return self._calls.maybe_call(node, method, payload, reply)
+
+        def call() -> None:
+            if not self._calls.maybe_call(node, method, payload, reply):
+                reply(None)
+
+        self._clock.call_later(delay_us // 1000, call)
+        return True
+
+
 class SimTransport(Port):
     """One process's network. Implements `broker.io.links.Transport`."""
 

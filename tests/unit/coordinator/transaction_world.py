@@ -203,7 +203,7 @@ class World:
                 reply(answer)
 
         def deliver(answer: Callable[[bytes], None]) -> None:
-            self.services[node].serve(sender, method, payload, answer)
+            self.services[node].serve(method, sender, payload, answer)
 
         def ignore(answer: bytes) -> None:
             """The response is lost."""
