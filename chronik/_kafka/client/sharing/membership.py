@@ -222,7 +222,7 @@ class ShareMembership:
         request = ShareGroupHeartbeatRequest(group_id=self._group, member_id=self._member, member_epoch=epoch, subscribed_topic_names=topics)
         coordinator = self._coordinator or client.find_coordinator(self._group)
         self._coordinator = None
-        answer = client.found_coordinator(coordinator).ask(request, ShareGroupHeartbeatResponse)
+        answer = client.found_coordinator(coordinator, self._group).ask(request, ShareGroupHeartbeatResponse)
         if answer.error_code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH) and epoch != JOIN:
             self._epoch = JOIN
             self._heartbeat(client, topics)
