@@ -3,7 +3,7 @@
 The ledger parks all jobs. A scan reads their keys in the order of their offsets, far ahead of the demand, so that it finds a quiet key behind a
 backlog. A new leader scans again, so nothing is stored.
 
-A job frees its slot only when its end is committed. Otherwise the next leader could deliver it again, after its successor.
+A job frees its slot only when its end or its start is committed. Otherwise the next leader could deliver it again, after its successor.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class KeyScheduler(Scheduler):
     # News from the ledger
 
     def notice_locks(self, runs: Iterable[Run]) -> None:
-        locked = {offset for run in runs for offset in range(run.first, run.stop)}
+        locked = {offset for run in runs if not run.is_started for offset in range(run.first, run.stop)}
         self._turns = [offset for offset in self._turns if offset not in locked]
         self._foreign_locks = sorted({*self._foreign_locks, *(offset for offset in locked if not self.key_queues.holds_key(offset))})
 

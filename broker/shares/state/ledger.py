@@ -89,7 +89,7 @@ class Ledger:
         self.is_by_key = False
         """Only the key scheduler makes runs ready, and the ledger records each lock that ends for it."""
         self._ended: list[range] = []
-        """These jobs were finished, given up or deleted since the last `take_ended`."""
+        """These jobs were started, finished, given up or deleted since the last `take_ended`."""
         self._returned: list[range] = []
         """These jobs have come back from their members since the last `take_returned`."""
         self.unpark()
@@ -186,7 +186,9 @@ class Ledger:
         return sum(run.stop - run.first if run.was_delivered else run.first - run.stop for run in runs if not run.is_started)
 
     def oldest_lock(self) -> Lock | None:
-        return min(chain.from_iterable(self.locks.values()), key=attrgetter("since_ms"), default=None)
+        """Return the oldest lock of a job that is not started. A started one has no timeout and no attempts, so it may run for hours."""
+        locks = (lock for lock in chain.from_iterable(self.locks.values()) if not self.runs[lock.first].is_started)
+        return min(locks, key=attrgetter("since_ms"), default=None)
 
     def _pop_ready(self, stop: int) -> int:
         first = heappop(self._ready)
@@ -393,6 +395,8 @@ class Ledger:
         run = self.runs[lock.first]
         if not run.is_started:
             self._store(started(run))
+            if self.is_by_key:
+                self._ended.append(range(run.first, run.stop))  # the call may wait for a later job of its key
         return lock._replace(until_ms=lock.until_ms + UNTIMED_MS, has_begun=True)
 
     def recall_started(self, now_ms: int) -> bool:

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from broker.settings.share_groups import TAKES_LETTERS
+from broker.shares.reports.position import HANGING_LOCKS, position_of
 from broker.shares.state.attempts import ORPHAN_MS, UNTIMED_MS
 from chronik._jobs.dead_letters import origin_of, reason_of
 from chronik._kafka.errors import ErrorCode
@@ -19,6 +20,7 @@ from tests.unit.shares.test_touching import answers
 LOCK_MS = 30_000
 LATE_MS = 3_000
 BEGUN = {"has_begun": True}
+KEY_RULES = [ON, {"share.key.concurrency": "jobs:1"}, {"share.key.latest.enable": "jobs:true"}]
 
 
 class Starter(Handler):
@@ -163,13 +165,35 @@ def test_a_start_can_travel_with_a_fetch_and_a_repeated_one_writes_nothing():
     assert bench.partition().shares.number == commands
 
 
-def test_an_orphan_keeps_its_key():
-    bench, member = started("kk", ON)
-    member.die()
-    other = connected(bench, "b")
-    assert other.take() == {}
-    bench.wait(ORPHAN_MS + LATE_MS)
-    assert other.take().keys() == {1}
+@pytest.mark.parametrize("rule", KEY_RULES, ids=lambda rule: next(iter(rule)))
+@pytest.mark.parametrize("event", ["none", "reconnect", "restart"])
+def test_a_started_job_leaves_the_slot_of_its_key_to_the_next(rule, event):
+    """A task may wait for a subtask with its own key."""
+    bench, member = started("k", rule)
+    if event != "none":
+        bench.restart() if event == "restart" else member.die()
+        member = connected(bench, "a")
+        assert not member.tell(0, Verdict.START)
+    send(bench, "k")
+    assert member.take(**AFTER_AN_ELECTION).keys() == {1}
+
+    send(bench, "k")
+    assert not member.tell(0, Verdict.ACCEPT)
+    assert member.take() == {}
+    assert not member.tell(1, Verdict.START)
+    assert member.take().keys() == {2}
+
+
+@pytest.mark.parametrize(("keys", "offset"), [("k", -1), ("kl", 1)])
+def test_a_long_started_job_is_no_warning_unless_a_fetched_one_waits_for_it(keys, offset):
+    bench, member = started(keys)
+    for _ in range(3 * HANGING_LOCKS):
+        assert not member.tell(0, Verdict.START)
+        if len(keys) > 1:
+            assert not member.say(1, Verdict.RENEW)
+        position = position_of(bench.process.member.shares.table.led(bench.partition()).queues["g"])
+        bench.wait(LOCK_MS // 2)
+    assert (position.long_running_offset, position.stalled) == (offset, False)
 
 
 def test_a_start_that_comes_after_another_delivery_prevents_a_third():
