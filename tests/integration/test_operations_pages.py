@@ -192,4 +192,5 @@ def test_all_pages_with_commands_are_run() -> None:
         "undo-a-mistake",  # test_undo_page.py
         "membership",  # test_membership_page.py
         *("backup", "restore", "move-to-another-cluster"),  # test_backup_pages.py
+        *("replay", "retire-handler", "outbox-relay"),  # tests/topics/test_job_pages.py
     }
