@@ -28,14 +28,16 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory like site-packages with Chronik installed, for PYTHONPATH."""
     site = tmp_path_factory.mktemp("site")
     shutil.copytree(ROOT / "chronik", site / "chronik")
+    shutil.copytree(ROOT / "_chronik_kombu", site / "_chronik_kombu")
     (site / "chronik" / "_program").mkdir()
     for package in PACKAGES:
         (site / "chronik" / "_program" / package).symlink_to(ROOT / package)
     distribution = site / "chronik-0.dist-info"
     distribution.mkdir()
     (distribution / "METADATA").write_text("Metadata-Version: 2.1\nName: chronik\nVersion: 0\n")
-    (plugin,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"].items()
-    (distribution / "entry_points.txt").write_text(f"[pytest11]\n{plugin[0]} = {plugin[1]}\n")
+    groups = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]
+    sections = [f"[{group}]\n{name} = {target}\n" for group, points in groups.items() for name, target in points.items()]
+    (distribution / "entry_points.txt").write_text("".join(sections))
     return site
 
 
