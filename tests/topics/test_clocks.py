@@ -9,9 +9,15 @@ from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.producing import clocks
 
 
+@pytest.fixture(autouse=True)
+def new_process(monkeypatch):
+    monkeypatch.setattr(clocks, "_reporters", {})
+
+
 def warnings_of_sends(caplog):
-    for name in ("first", "second"):
-        chronik.Topic(name, str).send("value", delay=240)
+    """Only topics with the same timeout share a producer."""
+    for name, timeout in (("first", 60), ("second", 60), ("third", 90)):
+        chronik.Topic(name, str, timeout=timeout).send("value", delay=240)
     return [record.getMessage() for record in caplog.records if "clock" in record.getMessage()]
 
 

@@ -11,16 +11,19 @@ from math import inf
 
 from chronik._clock import monotonic, wall_time
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.metadata import MetadataCache
 from chronik._kafka.client.errors import ClientError
 
 DIFFERENCE_S_MAX = 2.0
 CHECK_EVERY_S = 600.0
 
 log = logging.getLogger("chronik")
+_reporters: dict[str | None, MetadataCache] = {}
+"""The cache whose clients have warned, by cluster id. Topics with different timeouts, and Celery, each have a cache of their own."""
 
 
 def maybe_check_clock(client: Client) -> None:
-    """Compare the clocks, unless the clients that share this cache have warned, or have compared them lately."""
+    """Compare the clocks, unless the clients that share this cache have found a difference, or have compared them lately. A process warns once."""
     cache = client.cache
     if monotonic() < cache.clock_due_s:
         return
@@ -29,7 +32,9 @@ def maybe_check_clock(client: Client) -> None:
         warning = client.attempt(lambda: _compare(client))
         if warning is not None:
             cache.clock_due_s = inf
-            log.warning("%s", warning)
+            is_first = _reporters.setdefault(cache.cluster_id, cache) is cache
+            if is_first:
+                log.warning("%s", warning)
 
 
 def proven_lead_s(asked_s: float, node_s: float, answered_s: float) -> float:
