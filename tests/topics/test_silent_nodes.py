@@ -9,6 +9,7 @@ import sys
 import threading
 from concurrent.futures import Future
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
@@ -44,6 +45,20 @@ if not os.fork():
     topic.send("child")
     os._exit(0)
 sys.exit(os.wait()[1] != 0)
+"""
+ENQUEUER = """
+import sys
+import django
+from django.conf import settings
+
+backend = {"BACKEND": "chronik.django.Backend", "QUEUES": ["default", "mail"], "OPTIONS": {"send_timeout": 3600}}
+settings.configure(INSTALLED_APPS=["shop"], TASKS={"default": backend})
+django.setup()
+from shop.tasks import note
+
+for line in sys.stdin:
+    for _ in range(12):
+        print(note.enqueue(line).id, flush=True)
 """
 
 
@@ -105,6 +120,26 @@ def test_a_new_process_and_its_child_pass_a_hung_first_node(kafka, kind):
     kafka.pause(1)
     subprocess.run([sys.executable, "-c", SENDER, kind], env=environment(kafka.celery_url("web")), check=True, timeout=PATIENCE_S)
     assert stored(kafka) == [b"child", b"parent"]
+
+
+@pytest.mark.slow
+@pytest.mark.chronik(nodes=3, settings=STAYS_LISTED)
+def test_django_enqueues_each_task_once_while_a_node_hangs(kafka):
+    """One process runs before the node hangs, and one starts afterwards."""
+    kafka.create_topic("django.default", 3)
+    command = [sys.executable, "-c", ENQUEUER]
+    options = {"cwd": Path(__file__).with_name("django_project"), "env": environment(kafka.celery_url()), "text": True}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **options) as running:
+        try:
+            print("before", file=running.stdin, flush=True)
+            ids = soon(lambda: [running.stdout.readline().strip() for _ in range(12)])
+            kafka.pause(1)
+            ids += running.communicate("after\n", PATIENCE_S)[0].split()
+        finally:
+            running.kill()
+    ids += subprocess.check_output(command, input="new\n", timeout=PATIENCE_S, **options).split()
+    assert len(ids) == 36
+    assert sorted(record.key.decode() for record in kafka.records("django.default")) == sorted(ids)
 
 
 @pytest.mark.slow
