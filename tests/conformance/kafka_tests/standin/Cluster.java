@@ -39,7 +39,6 @@ public class Cluster {
         nodes.forEach((id, node) -> {
             var settings = node.settings;
             settings.put("offsets.topic.num.partitions", "3");
-            settings.put("transaction.state.log.num.partitions", "3");
             brokers.get(id).forEach((name, value) -> settings.put(name, value.toString()));
             settings.keySet().removeAll(OF_EMBEDDED_CLUSTER);
             settings.put("node.id", id.toString());
