@@ -179,7 +179,8 @@ class TopicRelay:
             data = build_batch([work.records[one] for one in batch.ids], producer=identity)
             encoded[self._topic, batch.partition] = EncodedBatch(work.plan.topic_id, bytes(data))
         self._store.lease.check()
-        for (_, number), result in produce(client, leader, encoded).items():
+        results = client.attempt(lambda: produce(client, leader, encoded))  # it may leave a hung leader, because the plan stays
+        for (_, number), result in results.items():
             if result.error_code in (ErrorCode.NONE, ErrorCode.DUPLICATE_SEQUENCE_NUMBER):
                 work.stored += work.unfinished.pop(number).ids
                 continue

@@ -17,6 +17,7 @@ from chronik._topics.outbox.lease import Lease, LeaseLostError
 from chronik._topics.outbox.relay import CLUSTER
 from chronik._topics.outbox.store import ROUND_BYTES, Store
 from tests.conditions import WAIT_S
+from tests.topics.outbox.support import Shop
 from tests.topics.support import Order, client_of, values
 from tests.wire import Wire
 
@@ -59,6 +60,23 @@ def stepper(kafka):
     kafka.create_topic("texts", 3)
     with ExitStack() as stack:
         yield lambda shop: Stepper(stack, shop.url)
+
+
+@pytest.mark.chronik(nodes=3)
+def test_a_round_leaves_a_hung_leader_before_its_timeout(kafka, tmp_path, stepper):
+    shop = Shop(f"sqlite:///{tmp_path}/shop.db")
+    relay = stepper(shop)
+    relay._client.seconds = WAIT_S
+    shop.send(texts, LETTERS, key=str)
+    assert relay.round() == len(LETTERS)
+
+    kafka.pause(leader_of=("texts", 0))
+    shop.send(texts, LETTERS, key=str)
+    with pytest.raises(ClientError, match="another broker has taken over"):
+        relay.round()
+    kafka.relay(shop.url)
+    kafka.resume()
+    assert sorted(values(texts)) == sorted(2 * LETTERS)
 
 
 def configure(kafka, name, value):
