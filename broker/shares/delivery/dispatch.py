@@ -31,6 +31,7 @@ class Dispatch:
         if not self._may_deliver():
             return delivery
         queue.apply_limits(self._settings.limits.of(queue.partition.topic))
+        queue.loader.maybe_set_isolation(self._settings.read_committed)
         queue.looked_ms = queue.context.wall_time_ms()
         self._ledger.end_delays(queue.looked_ms)
         queue.trim()

@@ -44,3 +44,11 @@ def test_a_released_record_of_an_open_transaction_blocks_nothing():
     bench.configure(COMMITTED)
     assert member.fetch() == {}
     assert member.fetch((0, 0, Verdict.RELEASE)) == {0: 2}
+
+
+def test_an_aborted_record_that_was_released_before_the_change_is_skipped():
+    bench, member = with_a_delivered_transaction()
+    end(bench, commits=False)
+    assert not member.acknowledge((0, 0, Verdict.RELEASE))
+    bench.configure(COMMITTED)
+    assert member.fetch() == {}
