@@ -22,7 +22,7 @@ from tests.conformance.applications.guide import recipes
 from tests.run import CORES, lower_session
 
 SUITES = re.search(r"(?m)^SUITES := (.*)", (CHECKOUT / "Makefile").read_text())[1].split()
-PARTS_OF_SUITES = {"applications": " ".join(recipes()), "celery_tests": "t/integration/test_tasks.py"}
+PARTS_OF_SUITES = {"applications": " ".join(recipes()), "celery_tests": "t/integration/test_tasks.py", "kafka_tests": "short"}
 """As a whole, each of these takes over half an hour."""
 WITHOUT_NODES = ("tests/property", "tests/simulation", "tests/unit")
 IN_OTHER_CHECKS = (*WITHOUT_NODES, "tests/integration", "tests/packaging", "tests/containers")
