@@ -32,6 +32,8 @@ OPEN_BYTES: Final = 1024 * 1024 * 1024
 """Limit of all other sessions. The real one is usually smaller: a part of the memory budget. Those that are kept or wait may use half."""
 EVICTION_MS: Final = 120_000
 """When all slots are taken, a new session replaces one that has been unused for this time."""
+IDLE_MS: Final = 10_000
+"""When memory is short, a session makes room after it has been unused for this time. Some clients create one with each request, and end none."""
 LINGER_MS: Final = 2_000
 """A session outlives its connection by this time, or up to twice that, because the client may go on with it on a new connection."""
 
@@ -68,7 +70,7 @@ class FetchSessions:
         if request.session_epoch == INITIAL_EPOCH:
             session = FetchSession(connection, uses_ids)
             session.replace(request.partitions)
-            if self._fits(session) and self._find_slot():
+            if self._find_room(session) and self._find_slot():
                 self._name(session)
                 return session
             session.close()
@@ -88,7 +90,7 @@ class FetchSessions:
         session.update(request.partitions, request.forgotten)
         if not session.size:
             self._forget(session)
-        elif self._fits(session):
+        elif self._find_room(session):
             self._named.move_to_end(session.session_id)
             self._keep(session)
         else:
@@ -101,7 +103,7 @@ class FetchSessions:
         is_taken = own is not None and own.fetch is not None
         session = FetchSession(connection, uses_ids) if own is None or is_taken else own
         session.replace(request.partitions)
-        if not is_taken and self._fits(session):
+        if not is_taken and self._find_room(session):
             self._unnamed[connection] = session
             self._keep(session)
         else:
@@ -180,11 +182,28 @@ class FetchSessions:
             self._account.add(size_bytes - session.counted_bytes)
             session.counted_bytes = size_bytes
 
-    def _fits(self, session: FetchSession) -> bool:
-        """Return whether the session can be kept."""
+    def _find_room(self, session: FetchSession) -> bool:
+        """Return whether the session can be kept. Idle sessions end if that makes enough room."""
+        if not session.may_be_kept:
+            return False
         growth_bytes = _bytes_of(session) - session.counted_bytes
-        has_room = growth_bytes <= 0 or self._account.used_bytes + growth_bytes <= self._budget.part(OPEN_BYTES) // 2
-        return session.may_be_kept and has_room
+        missing_bytes = self._account.used_bytes + growth_bytes - self._budget.part(OPEN_BYTES) // 2
+        if growth_bytes <= 0 or missing_bytes <= 0:
+            return True
+        idle_since_ms = self._now_ms() - IDLE_MS
+        evicted: list[FetchSession] = []
+        for other in self._named.values():
+            is_idle = other is not session and other.fetch is None and other.last_used_ms <= idle_since_ms
+            if is_idle and other.counted_bytes:
+                evicted.append(other)
+                missing_bytes -= other.counted_bytes
+                if missing_bytes <= 0:
+                    break
+        if missing_bytes > 0:
+            return False
+        for other in evicted:
+            self.end(other)
+        return True
 
     def admit(self, session: FetchSession, connections: int) -> bool:
         """Count a session that is not kept, or return False.

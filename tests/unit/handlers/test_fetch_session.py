@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from broker.serving.fetch_sessions import EVICTION_MS, LINGER_MS, PARTITION_BYTES, FetchSessions
+from broker.serving.fetch_sessions import EVICTION_MS, IDLE_MS, LINGER_MS, PARTITION_BYTES, FetchSessions
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchResponse
 from tests.unit.handlers.fakes import decode_answer
@@ -132,3 +132,26 @@ def test_the_epoch_wraps_to_1(world):
     session = opened(client, ("events", 0, 0))
     world.services.sessions.kept()[0].epoch = 2**31 - 1
     assert [client.call(request(session_id=session, session_epoch=epoch), FetchResponse, 12).error_code for epoch in (2**31 - 1, 1)] == [0, 0]
+
+
+@pytest.mark.parametrize("epoch", [-1, 0])
+def test_abandoned_sessions_of_an_open_connection_do_not_keep_others_from_waiting(world, wide, epoch):
+    world.services.budget.limit_bytes = 16 * 3 * WIDTH * PARTITION_BYTES
+    careless, client = world.client(), world.client()
+    assert all(opened(careless, *[("unknown", index, 0) for index in range(WIDTH)]) for _ in range(3))
+    world.clock.advance(IDLE_MS)
+    sent = client.send(1, 12, request(*ALL, session_epoch=epoch, max_wait_ms=5000).encode(12))
+    put(wide[7], b"a")
+    assert [with_records(decode_answer(answer, sent, FetchResponse, 12)) for answer in client.answers()] == [[7]]
+    assert counted_bytes(world) == 3 * WIDTH * PARTITION_BYTES
+
+
+def test_no_session_makes_room_for_itself_or_in_vain_or_while_its_fetch_waits(world, wide):
+    world.services.budget.limit_bytes = 16 * 150 * PARTITION_BYTES
+    idle, waiting = world.client(), world.client()
+    session = opened(idle, *ALL[:50])
+    waiting.send(1, 12, request(*ALL, session_epoch=0, max_wait_ms=2 * IDLE_MS).encode(12))
+    world.clock.advance(IDLE_MS)
+    assert not opened(world.client(), *ALL) and counted_bytes(world) == 150 * PARTITION_BYTES
+    grown = idle.call(request(*ALL[50:60], session_id=session, session_epoch=1), FetchResponse, 12)
+    assert grown.error_code == ErrorCode.FETCH_SESSION_ID_NOT_FOUND and not waiting.answers()
