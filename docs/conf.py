@@ -1,7 +1,7 @@
 """Sphinx configuration of `make docs`.
 
 The pages are plain Markdown, so that they also read well in the repository. The navigation is therefore added here: it has the groups and pages
-that the contents of the manual's first page list.
+that the contents of the manual's first page list, and then the internals.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ smartquotes = False
 highlight_language = "text"
 suppress_warnings = [
     "misc.highlighting_failure",  # Examples contain "…".
-    "toc.not_included",  # Internals, decisions, formats and older releases are reached by links.
+    "toc.not_included",  # Decisions, formats and older releases are reached by links.
 ]
 html_theme = "furo"
 html_copy_source = html_show_copyright = html_use_index = False
@@ -53,6 +53,7 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     if page == root_doc:
         for title, pages in sidebar().items():
             source[0] += toctree(f":caption: {title}", "", *pages)
+        source[0] += toctree(":caption: Internals", ":glob:", "", "internals/*")
 
 
 def write_index(app: Sphinx, error: Exception | None) -> None:

@@ -22,7 +22,6 @@ MAY_NAME_A_PROGRAM = (
     "docs/reference/kraft-ctl.md",  # messages of releases link to it
     "docs/reference/containers.md",  # the image starts one
     "docs/guides/audit-log.md",  # the client id of the command
-    "ARCHITECTURE.md",  # it says which file has which program
     "benchmarks/README.md",  # comparisons start older releases
 )
 """These pages show no command with an older name, either."""
