@@ -1,9 +1,10 @@
-"""The documentation names only files that exist, and every page can be reached from the README."""
+"""The documentation names only files and functions that exist, and every page can be reached from the README."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,8 @@ from tests.unit.manual import PAGES, ROOT
 FOLDERS = "admin_api|benchmarks|broker|chronik|cli|client|gateway|deploy|docs|raft|tests|wal"
 PRINTED_LINK = re.compile(r"docs/[\w/-]+\.md(?:#[\w-]+)?")
 ONLY_FOR_OLD_LINKS = {ROOT / "docs/reference/kraft-ctl.md"}
+INTERNALS = sorted(ROOT.glob("docs/internals/*.md"))
+SOURCE_FOLDERS = ("admin_api", "benchmarks", "broker", "chronik", "cli", "gateway", "raft", "supervisor", "tests", "tools", "wal")
 
 
 def links(page: Path) -> Iterator[Path]:
@@ -46,6 +49,58 @@ def file_map() -> Iterator[str]:
         yield from (folder + name for name in names)
         if names and names[0].endswith("/"):
             yield from (folder + names[0] + name for name in re.findall(r"`(\w+(?:\.py|/))`", second))
+
+
+@cache
+def sources() -> dict[str, str]:
+    """The text of each Python file but this one, by its path with a leading slash."""
+    paths = [path for folder in SOURCE_FOLDERS for path in (ROOT / folder).rglob("*.py") if path != Path(__file__)]
+    return {f"/{path.relative_to(ROOT).as_posix()}": path.read_text(encoding="utf-8") for path in paths}
+
+
+def files_named(end: str) -> list[str]:
+    """The texts of the files whose path has this end."""
+    return [text for path, text in sources().items() if path.endswith(f"/{end}")]
+
+
+def defines(text: str, name: str) -> bool:
+    """Whether a source has a class, function, field or constant of this name, or both parts of `Class.member`."""
+    owner, _, member = name.rpartition(".")
+    if member not in text or (owner and not re.search(rf"^class {owner}\b", text, re.MULTILINE)):
+        return False
+    return re.search(rf"\b(?:def|class) {member}\b|^ *(?:self\.)?{member}(?::| =)", text, re.MULTILINE) is not None
+
+
+def placed_names(text: str) -> Iterator[tuple[str, str]]:
+    """The names with their files, from the forms "`a` in `file.py`", "`a` and `b` in `file.py`" and "`a` (`file.py`)"."""
+    for names, end in re.findall(r"((?:`[\w.]+` and )?`[\w.]+`) (?:in |\()`([\w/]+\.py)`", text):
+        for name in re.findall(r"`([\w.]+)`", names):
+            if not name.endswith(".py") and name != "__meta":
+                yield name, end
+
+
+def missing_code(text: str) -> list[str]:
+    """The files, members and other names in a page that no source has. A name that is followed by its file must be defined there."""
+    files = re.findall(r"`([\w/]+\.py)`", text)
+    members = re.findall(r"`([A-Z]\w*[a-z]\w*\.\w+)`", text)
+    words = re.findall(r"`(\w*_\w+|[A-Z][a-z]\w+)`", text)
+    missing = [end for end in files if not files_named(end)]
+    missing += [name for name in members if not any(defines(source, name) for source in sources().values())]
+    missing += [name for name in words if not any(name in source for source in sources().values())]
+    missing += [f"{name} in {end}" for name, end in placed_names(text) if not any(defines(source, name) for source in files_named(end))]
+    return missing
+
+
+@pytest.mark.parametrize("page", INTERNALS, ids=lambda page: page.name)
+def test_the_internals_name_existing_files_and_functions(page: Path) -> None:
+    assert missing_code(page.read_text(encoding="utf-8")) == []
+
+
+def test_a_renamed_or_moved_function_is_noticed() -> None:
+    right = "`core/leader.py`, `RaftGroup.lease_valid`, `become_leader`, `Timing` (`raft/peer.py`), `on_vote` in `raft/core/election.py`"
+    wrong = "`core/ruler.py`, `RaftGroup.campaign`, `become_ruler`, `become_leader` and `on_vote` in `raft/core/election.py`"
+    assert missing_code(right) == []
+    assert missing_code(wrong) == ["core/ruler.py", "RaftGroup.campaign", "become_ruler", "become_leader in raft/core/election.py"]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
