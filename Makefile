@@ -33,30 +33,13 @@ $(STAMP)-cluster: pyproject.toml constraints.txt
 	$(call INSTALL,-e . kafka-python)
 	@touch $@
 
-## Use
+RUN := $(BIN)/python -m tests.run
 
-# List the targets.
-help:
-	@awk '/^## / { printf "%s%s\n", groups++ ? "\n" : "", substr($$0, 4) } /^# / { text = text substr($$0, 2) } /^[a-z-]+:/ && text { sub(/:.*/, ""); sub(/\. .*/, ".", text); printf "  %-16s%s\n", $$0, text } !/^(# |if)/ { text = "" }' Makefile
+## Most used
 
 # Start three nodes on this machine. It installs only the broker, and one client for first steps.
 cluster: $(STAMP)-cluster
 	$(BIN)/chronik dev --nodes 3
-
-# Build the manual as a searchable site, build/site/index.html. It fails on a broken link or anchor.
-docs: $(STAMP)
-	rm -rf build/site
-	$(BIN)/python -m sphinx --quiet --jobs auto --fail-on-warning --conf-dir docs . build/site
-
-# Build the wheel, with compiled hot modules. Nodes of this checkout run them until a source changes (docs/adr/0045).
-compiled: $(STAMP)
-	$(BIN)/python -m tests.packaging.build
-
-# Build the source distribution, the pure wheel and a compiled wheel into dist/. PYTHONS='python3.11 python3.15' compiles one for each.
-wheels: $(STAMP)
-	$(BIN)/python -m tools.wheels $(PYTHONS)
-
-## Develop
 
 # Install Chronik and the development tools into .venv.
 setup: $(STAMP)
@@ -65,8 +48,6 @@ setup: $(STAMP)
 format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
-
-PORTABLE := $(addprefix -p ,chronik wal raft broker admin_api gateway cli) --follow-imports silent --exclude '(cli/workers|admin_api/local|broker/network/(balancing|shared_socket))\.py'
 
 # Check format, lint, types, layers and generated code.
 check: $(STAMP)
@@ -79,10 +60,25 @@ check: $(STAMP)
 	$(BIN)/python -m tools.python_page --check
 	$(BIN)/python -m tools.grpc_code --check
 
-# Check the types for Windows and macOS.
-check-systems: $(STAMP)
-	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(PORTABLE)
+# Unit tests except slow ones, on all cores. Run them at every change. TESTS='tests/unit/raft' selects some.
+test-fast: $(STAMP)
+	TEST_EXAMPLES=few $(BIN)/python -m pytest -m 'not slow and not long and not cluster' -n logical $(or $(TESTS),tests/unit tests/golden benchmarks/tests)
+
+# Quick tests of every layer, and real clusters of three nodes. Random tests try a tenth of their examples.
+test: $(STAMP)
+	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m '$(or $(TEST_MARKS),quick)'
+
+# All checks, and all tests but the long ones. AREA='jobs sql' runs only the tests of these areas (tests/plugins/areas.py), on one Python.
+ifdef AREA
+test-all: $(STAMP)
+	TEST_EXAMPLES=all .ci/stage $(RUN) -m 'not long' --area='$(AREA)'
+else
+test-all: $(STAMP)
+	.ci/stage $(MAKE) --jobs=2 --output-sync check check-systems check-console docs
+	CHRONIK_COMPILED=0 .ci/stage $(MAKE) test-thorough
+	CHRONIK_COMPILED=0 .ci/stage $(MAKE) test-newest
+	TEST_EXAMPLES=all .ci/stage $(MAKE) test-slow
+endif
 
 # Write the codec, gRPC's code and the reference pages again.
 generate: $(STAMP)
@@ -91,6 +87,38 @@ generate: $(STAMP)
 	$(BIN)/python -m tools.python_page
 	$(BIN)/python -m tools.grpc_code
 	$(BIN)/python -m pytest -q tests/golden/test_references.py tests/golden/test_commands_page.py --rewrite-golden
+
+# Build the manual as a searchable site, build/site/index.html. It fails on a broken link or anchor.
+docs: $(STAMP)
+	rm -rf build/site
+	$(BIN)/python -m sphinx --quiet --jobs auto --fail-on-warning --conf-dir docs . build/site
+
+# The target test-all, and a short form of each longer test. It lists what failed or was skipped. CHECKS='chaos fuzz' selects some; part-1 and part-2 are its halves.
+release-check: compiled
+	$(BIN)/python -m tests.release_check $(CHECKS)
+
+## Build
+
+# Build the wheel, with compiled hot modules. Nodes of this checkout run them until a source changes (docs/adr/0045).
+compiled: $(STAMP)
+	$(BIN)/python -m tests.packaging.build
+
+# Build the source distribution, the pure wheel and a compiled wheel into dist/. PYTHONS='python3.11 python3.15' compiles one for each.
+wheels: $(STAMP)
+	$(BIN)/python -m tools.wheels $(PYTHONS)
+
+## Develop
+
+# List the targets.
+help:
+	@awk '/^## / { printf "%s%s\n", groups++ ? "\n" : "", substr($$0, 4) } /^# / { text = text substr($$0, 2) } /^[a-z-]+:/ && text { sub(/:.*/, ""); sub(/\. .*/, ".", text); printf "  %-16s%s\n", $$0, text } !/^(# |if)/ { text = "" }' Makefile
+
+PORTABLE := $(addprefix -p ,chronik wal raft broker admin_api gateway cli) --follow-imports silent --exclude '(cli/workers|admin_api/local|broker/network/(balancing|shared_socket))\.py'
+
+# Check the types for Windows and macOS.
+check-systems: $(STAMP)
+	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(PORTABLE)
+	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin $(PORTABLE)
 
 web/node_modules/.package-lock.json: web/package-lock.json
 	cd web && npm ci --ignore-scripts --no-audit --no-fund
@@ -113,17 +141,7 @@ upgrade: $(STAMP)
 	$(BIN)/python -m tests.packaging.versions upgrade
 	$(MAKE) test-all
 
-## Tests of CI
-
-RUN := $(BIN)/python -m tests.run
-
-# Unit tests except slow ones, on all cores. Run them at every change. TESTS='tests/unit/raft' selects some.
-test-fast: $(STAMP)
-	TEST_EXAMPLES=few $(BIN)/python -m pytest -m 'not slow and not long and not cluster' -n logical $(or $(TESTS),tests/unit tests/golden)
-
-# Quick tests of every layer, and real clusters of three nodes. tests/quick.py selects them, and random tests try a tenth of their examples.
-test: $(STAMP)
-	TEST_EXAMPLES=$(or $(TEST_EXAMPLES),few) $(RUN) -m '$(or $(TEST_MARKS),quick)'
+## Further tests of CI
 
 # All tests that are not slow, with all random examples.
 test-thorough: $(STAMP)
@@ -133,21 +151,9 @@ test-thorough: $(STAMP)
 test-guarantees: $(STAMP)
 	$(RUN) -m 'slow and gate'
 
-# All checks, and all tests but the long ones. AREA='jobs sql' runs only the tests of these areas (tests/areas.py), on one Python.
-ifdef AREA
-test-all: $(STAMP)
-	TEST_EXAMPLES=all .ci/stage $(RUN) -m 'not long' --area='$(AREA)'
-else
-test-all: $(STAMP)
-	.ci/stage $(MAKE) --jobs=2 --output-sync check check-systems check-console docs
-	CHRONIK_COMPILED=0 .ci/stage $(MAKE) test-thorough
-	CHRONIK_COMPILED=0 .ci/stage $(MAKE) test-newest
-	TEST_EXAMPLES=all .ci/stage $(MAKE) test-slow
-endif
-
 # Update tests/durations.tsv, which orders the tests, from the times of the last runs. FROM=folder names the build/durations of another checkout.
 durations: $(STAMP)
-	$(BIN)/python -m tests.durations $(FROM)
+	$(BIN)/python -m tests.plugins.durations $(FROM)
 
 # The tests that are not slow, on the newest Python, which comes from conda-forge. It needs micromamba, or says so.
 test-newest: $(STAMP)
@@ -160,10 +166,6 @@ test-slow: $(STAMP)
 
 ## Longer tests
 
-# The target test-all, and a short form of each longer test. It lists what failed or was skipped. CHECKS='chaos fuzz' selects some; part-1 and part-2 are its halves.
-release-check: compiled
-	$(BIN)/python -m tests.release_check $(CHECKS)
-
 # Nodes are restarted, added, removed, killed and upgraded while clients work; the commands of the manual are run. TESTS='tests/integration' selects some.
 test-long: $(STAMP)
 	$(BIN)/python -m pytest -m long -rfEs $(TESTS)
@@ -174,7 +176,7 @@ test-newcomer: $(STAMP)
 
 # The tests of tests/systems with a Python for Windows, from a wheel. Needs Wine and micromamba, or says so. TESTS='-k tutorial' selects some.
 test-windows: $(STAMP)
-	$(BIN)/python -m tests.windows.run $(TESTS)
+	$(BIN)/python -m tests.packaging.windows $(TESTS)
 
 # The property tests with new random examples; elsewhere they are seeded.
 test-random: $(STAMP)
@@ -191,7 +193,7 @@ test-versions: $(STAMP)
 # Build the image, and run the compose file in Docker and the Helm chart in pods. Fails without root, cgroup v1 or micromamba. TESTS='-k docker'
 containers: $(STAMP)
 	$(BIN)/python -m tests.containers.run $(TESTS)
-	$(BIN)/python -m pytest -rs tests/unit/test_deploy.py
+	$(BIN)/python -m pytest -rs tests/unit/project/test_deploy.py
 
 SUITES := kafka_python java kafka_tests wide logins consumer_groups streams_groups queues celery_tests mirror mirror_maker registry admin_api applications django_apps sql
 SUITE ?= kafka_python
@@ -224,7 +226,7 @@ damage: $(STAMP)
 # The disk of one real node is full, then those of all three; then each remedy of the runbook (needs root). SECONDS=60
 disk-full: $(STAMP)
 	$(BIN)/python -m tests.chaos.full --seconds $(or $(SECONDS),60)
-	$(BIN)/python -m pytest -m 'slow or long' tests/integration/test_full_disks.py
+	$(BIN)/python -m pytest -m 'slow or long' tests/integration/broker/node/test_full_disks.py
 
 # The network of three real nodes is cut and slowed down in every way, under load. With network namespaces, or else proxies. ROUNDS=32
 networks: $(STAMP)
@@ -232,11 +234,11 @@ networks: $(STAMP)
 
 # The nodes of a secured cluster are restarted one by one under a crowd of real clients, then every record is checked. Needs Go. CLIENTS=1000
 crowd: $(STAMP)
-	$(BIN)/python -m tests.chaos.crowd --clients $(or $(CLIENTS),1000)
+	$(BIN)/python -m benchmarks.crowd --clients $(or $(CLIENTS),1000)
 
 # Programs with three client libraries use groups and transactions; the coordinator is killed in each. ROUNDS=10
 soak: $(STAMP)
-	$(BIN)/python -m tests.integration.programs.run --rounds $(or $(ROUNDS),10)
+	$(BIN)/python -m tests.integration.support.programs.run --rounds $(or $(ROUNDS),10)
 
 # Small logs that delete all the time under load, with kill -9: disk use stays below its limit, memory does not grow. SECONDS=1800 PLOT=benchmarks/results/retention.png
 retention: $(STAMP)
@@ -266,7 +268,7 @@ sim-long: $(STAMP)
 
 # Let the seeded operator try the table of docs/operations/jobs-and-operations.md on real nodes. SEEDS=7 or SEEDS=0-49.
 operator: $(STAMP)
-	OPERATOR_SEEDS=$(or $(SEEDS),0-49) $(BIN)/python -m pytest -v tests/integration/test_queue_operations.py -k follows_the_table
+	OPERATOR_SEEDS=$(or $(SEEDS),0-49) $(BIN)/python -m pytest -v tests/integration/jobs/test_queue_operations.py -k follows_the_table
 
 # Break one rule at a time, and check that the simulator notices.
 mutants: $(STAMP)

@@ -30,9 +30,9 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]
 
 from benchmarks.client.job import READ
 from benchmarks.measure import Cost, Meter
-from benchmarks.processes import Children
-from benchmarks.systems.base import System, wait_until
-from benchmarks.systems.security import ADMIN, PREFIX
+from tools.harness.children import Children
+from tools.harness.systems.base import System, wait_until
+from tools.harness.systems.security import ADMIN, PREFIX
 
 JOB_SECONDS = 900.0
 LEADERS_PAUSE_SECONDS = 0.1

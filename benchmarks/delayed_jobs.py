@@ -23,9 +23,6 @@ from tempfile import TemporaryDirectory
 from confluent_kafka import Producer, ShareConsumer
 
 from benchmarks.measure import usage
-from benchmarks.processes import Children
-from benchmarks.systems.base import StartError, System, wait_until
-from benchmarks.systems.chronik import Chronik
 from broker.partition.runs import Run
 from broker.partition.shares import Change, ShareCommand, ShareLog
 from broker.shares.state.ledger import Ledger
@@ -42,6 +39,9 @@ from chronik._jobs.reports import State
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from gateway.console.routes.jobs import LIST_JOBS_MAX
+from tools.harness.children import Children
+from tools.harness.systems.base import StartError, System, wait_until
+from tools.harness.systems.chronik import Chronik
 
 DAY_MS = 86_400_000
 SAMPLES = 300

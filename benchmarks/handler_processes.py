@@ -23,8 +23,9 @@ from statistics import median
 import psutil
 
 import chronik
-from benchmarks.ports import free_ports
 from chronik.testing import Cluster
+from tools.harness.keepers import keeper_of
+from tools.harness.ports import free_ports
 
 START_S = 120
 APPLICATION = """
@@ -112,11 +113,6 @@ def parent(cluster: Cluster, seconds: int) -> None:
         for name, one in watched.items():
             share = (sum(one.cpu_times()[:2]) - before_s[name]) / (time.perf_counter() - began_s)
             print(f"{name}: {one.memory_info().rss / 1e6:.1f} MB, {100 * share:.2f} % of a core", flush=True)
-
-
-def keeper_of(pid: int) -> psutil.Process:
-    """Find the keeper of a worker process by its command line, because it is no child."""
-    return next(one for one in psutil.process_iter(["cmdline"]) if f"keeper.py {pid} " in " ".join(one.info["cmdline"] or ()))
 
 
 def main() -> None:

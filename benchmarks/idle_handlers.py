@@ -23,8 +23,8 @@ from urllib.request import urlopen
 
 import psutil
 
-from benchmarks.ports import free_base
 from chronik.testing import Cluster
+from tools.harness.ports import free_base
 
 START_S_MAX = 600
 SAMPLE_S = 0.1

@@ -23,10 +23,10 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 import chronik
 from benchmarks.client.job import PROMPT
 from benchmarks.context import Context, WorkloadError
-from benchmarks.processes import Children
-from benchmarks.systems.base import log_tail
-from benchmarks.systems.chronik import OtherVersion
-from benchmarks.systems.security import PREFIX, Security, grant
+from tools.harness.children import Children
+from tools.harness.systems.base import log_tail
+from tools.harness.systems.chronik import OtherVersion
+from tools.harness.systems.security import PREFIX, Security, grant
 
 RECORD = bytes(range(250))
 WARM_RECORDS = 200

@@ -25,9 +25,6 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from benchmarks.measure import usage
-from benchmarks.processes import Children
-from benchmarks.systems.base import StartError, System
-from benchmarks.systems.chronik import Chronik
 from chronik._jobs.limits import KEY_CONCURRENCY, RATE
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.connection.client import Client, parse_servers
@@ -36,6 +33,9 @@ from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.client.sharing.holdings import Job
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
+from tools.harness.children import Children
+from tools.harness.systems.base import StartError, System
+from tools.harness.systems.chronik import Chronik
 
 BATCH_RECORDS, VALUE_BYTES = 150, 100
 """Batches of 16 KiB, as Java's producer makes them."""

@@ -22,8 +22,8 @@ from statistics import median
 
 import psutil
 
-from benchmarks.ports import free_base
-from benchmarks.processes import ROOT, Children
+from tools.harness.children import ROOT, Children
+from tools.harness.ports import free_base
 
 CHRONIK = str(Path(sys.executable).with_name("chronik"))
 SETTLE_S = 12.0

@@ -30,13 +30,13 @@ import psutil
 import psycopg
 
 import chronik
-from benchmarks.ports import free_ports
-from benchmarks.postgres import MISSING, Postgres, find_programs
 from chronik._cluster.handle import ClusterHandle
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik.testing import Cluster
 from tests.conformance.applications import guide, programs
+from tools.harness.ports import free_ports
+from tools.harness.postgres import MISSING, Postgres, find_programs
 
 WARM_UPS = 2
 IDLE_S = 20

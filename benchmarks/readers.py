@@ -22,12 +22,12 @@ from confluent_kafka import Producer
 
 import chronik
 from benchmarks.context import kcat
-from benchmarks.processes import Children
-from benchmarks.systems.base import START_TIMEOUT_SECONDS, StartError
-from benchmarks.systems.chronik import Chronik
 from chronik._kafka.client.connection.connection import Connection
 from chronik._kafka.client.connection.login import Access
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from tools.harness.children import Children
+from tools.harness.systems.base import START_TIMEOUT_SECONDS, StartError
+from tools.harness.systems.chronik import Chronik
 
 HOST, TOPIC, PARTITIONS = "127.0.0.1", "records", 2
 RECORD_BYTES, FETCH_BYTES = 1000, 50 << 20

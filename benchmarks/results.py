@@ -17,8 +17,8 @@ import confluent_kafka
 import psutil
 
 from benchmarks.metrics import Spread
-from benchmarks.processes import ROOT
 from benchmarks.saturation import reported
+from tools.harness.children import ROOT
 
 FOLDER = Path(__file__).parent / "results"
 FORMAT = 2

@@ -20,14 +20,14 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks import jars
 from benchmarks.comparison.cluster import KAFKA_SETTINGS
 from benchmarks.comparison.crowd import ANSWER_SECONDS, Crowd, NotBackError
 from benchmarks.context import Context
-from benchmarks.processes import Children
-from benchmarks.systems.chronik import Chronik
-from benchmarks.systems.kafka import Kafka
-from benchmarks.systems.security import Security, grant
+from tools.harness import jars
+from tools.harness.children import Children
+from tools.harness.systems.chronik import Chronik
+from tools.harness.systems.kafka import Kafka
+from tools.harness.systems.security import Security, grant
 
 PARTITIONS = 6
 P99_MAX_S = 1.0

@@ -25,17 +25,17 @@ from typing import Any, NamedTuple
 
 import psutil
 
-from benchmarks.client.wire import leaders
 from benchmarks.context import Context, Phase, WorkloadError
 from benchmarks.cpu_limit import CpuLimit
-from benchmarks.ports import free_base
-from benchmarks.processes import Children
 from benchmarks.results import FOLDER
-from benchmarks.systems.chronik import Chronik
-from benchmarks.systems.kafka import Kafka
-from benchmarks.systems.processes import ProcessSystem
 from benchmarks.workloads.base import Values, medians, rates
 from broker.config import NetworkConfig, RaftConfig
+from tools.harness.children import Children
+from tools.harness.ports import free_base
+from tools.harness.systems.chronik import Chronik
+from tools.harness.systems.kafka import Kafka
+from tools.harness.systems.processes import ProcessSystem
+from tools.harness.wire import leaders
 
 PHASES = ("produce", "fetch")
 PARTITIONS_PER_BROKER = 4

@@ -37,8 +37,8 @@ from nats.errors import Error as NatsError
 from nats.js import JetStreamContext
 
 import chronik
-from benchmarks.ports import free_base
 from chronik.testing import Cluster
+from tools.harness.ports import free_base
 
 CALLERS = 200
 KEYS = 1000

@@ -22,11 +22,11 @@ from tempfile import TemporaryDirectory
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from benchmarks.processes import Children
 from benchmarks.single.__main__ import report
 from benchmarks.single.counts import Counts, ask_kernel, ask_nodes
-from benchmarks.systems.base import wait_until
-from benchmarks.systems.chronik import Chronik, OtherVersion
+from tools.harness.children import Children
+from tools.harness.systems.base import wait_until
+from tools.harness.systems.chronik import Chronik, OtherVersion
 
 TOPIC = "output"
 PARTITIONS = 3

@@ -20,13 +20,13 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 
-from benchmarks.client.wire import Connection, greet, leaders
-from benchmarks.processes import Children
 from benchmarks.single.__main__ import report
 from benchmarks.single.counts import Counts
-from benchmarks.systems.chronik import Chronik
 from benchmarks.transactions import running
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from tools.harness.children import Children
+from tools.harness.systems.chronik import Chronik
+from tools.harness.wire import Connection, greet, leaders
 
 NODE = 1
 FEW, MANY = 5, 1000

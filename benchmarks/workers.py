@@ -18,11 +18,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 
-from benchmarks.client.wire import leaders
 from benchmarks.context import Context, WorkloadError
-from benchmarks.processes import Children
 from benchmarks.scaling import SETTLE_SECONDS, Running, Workers
 from benchmarks.workloads.base import Values
+from tools.harness.children import Children
+from tools.harness.wire import leaders
 
 PARTITIONS = 8
 WARM_UP_SECONDS = 1.0

@@ -14,10 +14,17 @@ from hypothesis import HealthCheck, settings
 
 from broker.version import running
 from chronik.testing import Cluster
-from tests.conditions import WAIT_S
-from tests.examples import examples
+from tests.support.conditions import WAIT_S
+from tests.support.examples import examples
 
-pytest_plugins = ["chronik.pytest_plugin", "tests.overhead", "tests.tiers", "tests.areas", "tests.durations", "tests.leftovers"]
+pytest_plugins = [
+    "chronik.pytest_plugin",
+    "tests.plugins.overhead",
+    "tests.plugins.tiers",
+    "tests.plugins.areas",
+    "tests.plugins.durations",
+    "tests.plugins.leftovers",
+]
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in the background of a shell; tests send Ctrl-C to their programs
     signal.signal(signal.SIGINT, signal.default_int_handler)
 GIB = 1 << 30

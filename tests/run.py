@@ -22,7 +22,7 @@ import psutil
 from pytest import ExitCode
 
 from chronik._packages import VARIABLE
-from tests.tiers import FOLDERS_WITH_NODES
+from tests.plugins.tiers import FOLDERS_WITH_NODES
 
 WITH_NODES = tuple(f"tests/{folder}" for folder in FOLDERS_WITH_NODES)
 WITHOUT_CLOCK = ("tests/simulation", "tests/property")

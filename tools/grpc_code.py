@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-STUBS = "tests/grpc_stubs"
+STUBS = "tests/support/grpc_stubs"
 """Only tests use gRPC's generated clients."""
 NAMES = ("chronik_raft", "chronik_cluster")
 OLDEST_PROTOBUF, OLDEST_GRPC = "5.29.0", "1.71.0"
@@ -55,7 +55,7 @@ def outdated() -> list[str]:
     """Paths of the committed modules that are not up to date."""
     with tempfile.TemporaryDirectory() as scratch:
         generate(Path(scratch))
-        made = {str(path.relative_to(scratch)): path.read_bytes() for path in Path(scratch).glob("*/*/*")}
+        made = {str(path.relative_to(scratch)): path.read_bytes() for path in Path(scratch).rglob("*_pb2*")}
     return sorted(name for name, content in made.items() if not (ROOT / name).exists() or (ROOT / name).read_bytes() != content)
 
 

@@ -1,6 +1,6 @@
 """Interface to the file system, and its implementation by the operating system.
 
-`tests.memory_filesystem` is the other implementation, with faults, for tests. Paths are strings with "/". Errors are OSError. Nothing here
+`tests.support.memory_filesystem` is the other implementation, with faults, for tests. Paths are strings with "/". Errors are OSError. Nothing here
 caches or buffers. `File` objects may be used from any thread, but only one thread at a time writes to a file. Only this module may call fsync.
 """
 

@@ -17,14 +17,14 @@ from confluent_kafka.cimpl import NewTopic
 from crc32c import crc32c
 
 from benchmarks.aged.case import Row
-from benchmarks.client.wire import Connection
 from benchmarks.measure import usage
-from benchmarks.processes import Children
-from benchmarks.systems.base import RECONNECTING, StartError, wait_until
-from benchmarks.systems.chronik import Chronik
 from chronik._kafka.protocol._generated import alter_partition_reassignments as moves
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, newest_timestamp
+from tools.harness.children import Children
+from tools.harness.systems.base import RECONNECTING, StartError, wait_until
+from tools.harness.systems.chronik import Chronik
+from tools.harness.wire import Connection
 from wal.entry import Entry, EntryKind, range_entry
 from wal.filesystem import RealFileSystem
 from wal.logs.store import WalStore

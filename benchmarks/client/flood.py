@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from itertools import cycle
 
 from benchmarks.client.job import Job
-from benchmarks.client.wire import end_offsets, frame_of, leaders
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
+from tools.harness.wire import end_offsets, frame_of, leaders
 
 RECORD_BYTES, BATCH_RECORDS = 1024, 16
 """The default batch size of Kafka's producer."""

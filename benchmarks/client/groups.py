@@ -11,7 +11,6 @@ import struct
 import time
 
 from benchmarks.client.job import Job, latencies_ms
-from benchmarks.client.wire import Connection, find_coordinator, greet
 from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest, HeartbeatResponse
 from chronik._kafka.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
 from chronik._kafka.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse, MemberIdentity
@@ -22,6 +21,7 @@ from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitResponse,
 )
 from chronik._kafka.protocol._generated.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from tools.harness.wire import Connection, find_coordinator, greet
 
 COORDINATOR_LOADING, NOT_COORDINATOR, REBALANCE_IN_PROGRESS, MEMBER_ID_REQUIRED = 14, 16, 27, 79
 SESSION_MS, REBALANCE_MS = 45_000, 300_000

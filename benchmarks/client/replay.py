@@ -9,12 +9,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 
 from benchmarks.client.job import Job
-from benchmarks.client.wire import greet, leaders
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from chronik._kafka.records.batch import walk_header
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, split_batches
+from tools.harness.wire import greet, leaders
 
 PRODUCE_VERSION, FETCH_VERSION = 7, 11
 PARTITION_BYTES_MAX, FETCH_BYTES_MAX = 1 << 20, 50 << 20

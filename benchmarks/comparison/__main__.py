@@ -12,20 +12,20 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benchmarks import jars
 from benchmarks.comparison import report
 from benchmarks.comparison.cluster import KAFKA_SETTINGS, Cluster
 from benchmarks.comparison.report import OPEN, OURS, THEIRS
 from benchmarks.comparison.rows import HEADLINES, ROWS, Row
 from benchmarks.comparison.run import Comparison, Plan
 from benchmarks.context import WorkloadError
-from benchmarks.processes import Children, Interrupted
 from benchmarks.results import Results, about_machine, new_path
-from benchmarks.systems.base import StartError
-from benchmarks.systems.chronik import Chronik, OtherVersion
-from benchmarks.systems.kafka import Kafka
-from benchmarks.systems.processes import ProcessSystem
-from benchmarks.systems.security import Security
+from tools.harness import jars
+from tools.harness.children import Children, Interrupted
+from tools.harness.systems.base import StartError
+from tools.harness.systems.chronik import Chronik, OtherVersion
+from tools.harness.systems.kafka import Kafka
+from tools.harness.systems.processes import ProcessSystem
+from tools.harness.systems.security import Security
 
 INTERRUPTED = 130
 

@@ -21,11 +21,11 @@ from benchmarks.client.job import PROMPT
 from benchmarks.comparison import disk
 from benchmarks.comparison.distance import Distance
 from benchmarks.context import Context, WorkloadError
-from benchmarks.processes import Children
-from benchmarks.systems.base import wait_until
-from benchmarks.systems.chronik import Chronik
-from benchmarks.systems.processes import ProcessSystem
-from benchmarks.systems.security import Security, grant
+from tools.harness.children import Children
+from tools.harness.systems.base import wait_until
+from tools.harness.systems.chronik import Chronik
+from tools.harness.systems.processes import ProcessSystem
+from tools.harness.systems.security import Security, grant
 
 JOB_SECONDS = 150.0
 WAIT_SECONDS = 30.0

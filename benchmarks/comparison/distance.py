@@ -5,9 +5,9 @@ from __future__ import annotations
 import subprocess
 
 from benchmarks.comparison import golang
-from benchmarks.ports import free_ports
-from benchmarks.processes import Children
-from benchmarks.systems.base import StartError
+from tools.harness.children import Children
+from tools.harness.ports import free_ports
+from tools.harness.systems.base import StartError
 
 
 class Distance:

@@ -6,7 +6,7 @@ import subprocess
 from functools import cache
 from pathlib import Path
 
-from benchmarks.processes import ROOT
+from tools.harness.children import ROOT
 
 SOURCES = Path(__file__).with_name("go")
 BUILT = ROOT / ".venv" / "benchmarks" / "go"

@@ -6,9 +6,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from benchmarks import jars
 from benchmarks.comparison.cluster import JOB_SECONDS
 from benchmarks.context import Client, Context, Phase
+from tools.harness import jars
 
 SOURCE = Path(__file__).with_name("Clients.java")
 OPTIONS = ("-Xms512m", "-Xmx512m", "-Dlog4j2.level=OFF")

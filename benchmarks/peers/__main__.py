@@ -34,8 +34,8 @@ import psutil
 from benchmarks.measure import usage
 from benchmarks.peers import journal, sending
 from benchmarks.peers.queues import QUEUES, Queue, Store
-from benchmarks.processes import Children
-from benchmarks.systems.base import StartError, log_tail, wait_until
+from tools.harness.children import Children
+from tools.harness.systems.base import StartError, log_tail, wait_until
 
 CALLERS = 50
 PAUSE_S = 0.02

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.peers.sending import CONCURRENCY
-from benchmarks.postgres import MISSING, Postgres, find_programs
-from benchmarks.processes import Children
-from benchmarks.systems.base import StartError
-from benchmarks.systems.chronik import Chronik
 from benchmarks.tasks.brokers import redis_server
+from tools.harness.children import Children
+from tools.harness.postgres import MISSING, Postgres, find_programs
+from tools.harness.systems.base import StartError
+from tools.harness.systems.chronik import Chronik
 
 _PACKAGE = "benchmarks.peers"
 

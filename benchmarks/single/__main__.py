@@ -21,10 +21,10 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from benchmarks.peers import journal
-from benchmarks.processes import ROOT, Children
 from benchmarks.single.counts import Counts, ask_kernel, ask_nodes
-from benchmarks.systems.base import StartError, log_tail, wait_until
-from benchmarks.systems.chronik import OtherVersion
+from tools.harness.children import ROOT, Children
+from tools.harness.systems.base import StartError, log_tail, wait_until
+from tools.harness.systems.chronik import OtherVersion
 
 APP = "benchmarks.single.app"
 RATE = 50
@@ -38,7 +38,8 @@ class Bench:
     """Runs the nodes, the worker and the caller of one installation. They work in `folder`, so that they import no other code of this checkout."""
 
     def __init__(self, children: Children, environment: Path, folder: Path, options: argparse.Namespace) -> None:
-        (folder / "benchmarks").symlink_to(ROOT / "benchmarks")
+        for package in ("benchmarks", "tools"):
+            (folder / package).symlink_to(ROOT / package)
         in_folder = ["env", "--chdir", str(folder)]
         self._children = children
         self._folder = folder

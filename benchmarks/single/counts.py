@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from urllib.request import urlopen
 
-from benchmarks.systems.chronik import Chronik
+from tools.harness.systems.chronik import Chronik
 
 Counts = dict[str, float]
 

@@ -25,14 +25,14 @@ from tempfile import TemporaryDirectory
 
 import psutil
 
-from benchmarks.processes import Children
-from benchmarks.systems.base import StartError, wait_until
 from benchmarks.tasks import app
 from benchmarks.tasks.brokers import BROKERS, FIRST_PID, Settings
 from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.client.connection.client import Client, parse_servers
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.producing.producer import Producer
+from tools.harness.children import Children
+from tools.harness.systems.base import StartError, wait_until
 
 PATIENCE_S = 600.0
 LATENCY_TASKS, LATENCY_PAUSE_S = 200, 0.02

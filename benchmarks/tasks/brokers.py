@@ -11,10 +11,10 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.ports import free_ports
-from benchmarks.processes import Children
-from benchmarks.systems.base import StartError, wait_until
-from benchmarks.systems.chronik import Chronik
+from tools.harness.children import Children
+from tools.harness.ports import free_ports
+from tools.harness.systems.base import StartError, wait_until
+from tools.harness.systems.chronik import Chronik
 
 START_S = 240.0
 FIRST_PID = "bench_first_pid"

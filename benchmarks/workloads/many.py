@@ -12,11 +12,11 @@ from contextlib import suppress
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient, BrokerMetadata, TopicMetadata  # type: ignore[attr-defined]
 
-from benchmarks.client.wire import end_offsets
 from benchmarks.context import Context
 from benchmarks.measure import usage
-from benchmarks.systems.base import RECONNECTING, StartError, wait_until
 from benchmarks.workloads.base import Values
+from tools.harness.systems.base import RECONNECTING, StartError, wait_until
+from tools.harness.wire import end_offsets
 
 PREFIX = "many-"
 TOPIC_PARTITIONS = 1000

@@ -2,7 +2,7 @@
 
 Changes are *staged*: readable at once, durable after the next flush. The core never waits for it; messages that depend on the flush go to
 `messages_after_flush`. The driver passes the commit index to the log once per turn.
-`tests.memory_log.MemoryLog` is the reference implementation for tests.
+`tests.support.memory_log.MemoryLog` is the reference implementation for tests.
 """
 
 from __future__ import annotations

@@ -14,7 +14,6 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.client.wire import Connection, find_coordinator, greet
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequest,
@@ -24,8 +23,9 @@ from chronik._kafka.protocol._generated.offset_commit import (
 )
 from chronik._kafka.protocol._generated.offset_fetch import OffsetFetchRequest, OffsetFetchRequestTopic, OffsetFetchResponse
 from tests.chaos.retention import growth, memory_bytes
-from tests.integration.support import disk_bytes, make_topic
-from tests.processes import ProcessCluster, wait_until
+from tests.integration.support.clients import disk_bytes, make_topic
+from tests.support.processes import ProcessCluster, wait_until
+from tools.harness.wire import Connection, find_coordinator, greet
 
 MIB = 1 << 20
 OFFSETS, TOPIC = "__consumer_offsets", "read"

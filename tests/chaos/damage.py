@@ -18,8 +18,8 @@ from pathlib import Path
 from random import Random
 
 from tests.chaos.small_logs import PARTITIONS, SETTINGS, TOPICS, Load, finish, wait_healthy
-from tests.harm import SEGMENT, choose, harm, remember
-from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.support.harm import SEGMENT, choose, harm, remember
+from tests.support.processes import NodeProcess, ProcessCluster, wait_until
 from wal.filesystem import RealFileSystem
 
 FILES = RealFileSystem()

@@ -16,7 +16,7 @@ import subprocess
 from pathlib import Path
 from random import Random
 
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 FS_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
 MIB = 1 << 20

@@ -23,8 +23,8 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from tests.chaos.disks import MIB, Disk, why_unusable
 from tests.chaos.run import CLIENT
 from tests.chaos.small_logs import KEPT, SETTINGS, Load, read_partition, wait_healthy
-from tests.integration.support import make_topic
-from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.integration.support.clients import make_topic
+from tests.support.processes import NodeProcess, ProcessCluster, wait_until
 
 DISK_MIB = 768
 RESERVE_MIB = 96

@@ -32,11 +32,11 @@ from chronik._kafka.protocol._generated.list_partition_reassignments import List
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from tests.chaos import small_logs
 from tests.chaos.small_logs import PARTITIONS, Load, read_partition
-from tests.integration.nodes import leader_of_metadata, submit
-from tests.integration.support import ADMIN, QUIET
-from tests.processes import NodeProcess, ProcessCluster, free_ports, wait_until
-from tests.reports import Reports
-from tests.wire import Wire
+from tests.integration.support.clients import ADMIN, QUIET
+from tests.integration.support.nodes import leader_of_metadata, submit
+from tests.support.processes import NodeProcess, ProcessCluster, free_ports, wait_until
+from tests.support.reports import Reports
+from tests.support.wire import Wire
 from wal.entry import META_TOPIC
 from wal.filesystem import RealFileSystem
 from wal.segments.segment import read_segment_header

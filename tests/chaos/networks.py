@@ -34,7 +34,7 @@ from tests.chaos.proxies import Proxies
 from tests.chaos.run import CLIENT as SETTINGS
 from tests.chaos.run import TOPIC, Load, Tail, read_final
 from tests.chaos.small_logs import wait_healthy
-from tests.processes import NodeProcess, ProcessCluster, wait_until
+from tests.support.processes import NodeProcess, ProcessCluster, wait_until
 
 NODES = 3
 PARTITIONS = 3

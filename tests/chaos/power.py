@@ -18,7 +18,7 @@ from random import Random
 
 from tests.chaos.disks import Disk, why_unusable
 from tests.chaos.small_logs import SETTINGS, Load, finish, wait_healthy
-from tests.processes import ProcessCluster
+from tests.support.processes import ProcessCluster
 
 DISK_MIB = 768
 RATE = 40

@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from tests.chaos.namespaces import DELAY_MS
-from tests.processes import LOOPBACK, NodeProcess, ProcessCluster, free_ports
+from tests.support.processes import LOOPBACK, NodeProcess, ProcessCluster, free_ports
 
 CHUNK_BYTES, CHUNKS_MAX = 1 << 16, 256
 POLL_SECONDS = 0.01

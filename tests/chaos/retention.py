@@ -23,9 +23,9 @@ from confluent_kafka import KafkaError, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.chaos.run import CLIENT, TOPIC, read_final
-from tests.integration.support import disk_bytes
-from tests.processes import NodeProcess, ProcessCluster, wait_until
-from tests.reports import wrong_reports
+from tests.integration.support.clients import disk_bytes
+from tests.support.processes import NodeProcess, ProcessCluster, wait_until
+from tests.support.reports import wrong_reports
 
 MIB = 1 << 20
 RECORD_BYTES = 16 << 10

@@ -23,7 +23,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, To
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.chaos.history import History, Outcome, Send, check
-from tests.processes import ProcessCluster, wait_until
+from tests.support.processes import ProcessCluster, wait_until
 
 TOPIC = "chaos"
 CLIENT = {"log_level": 0, "socket.timeout.ms": 1000, "reconnect.backoff.ms": 20, "reconnect.backoff.max.ms": 100}

@@ -20,8 +20,8 @@ from tests.chaos.compacted import Update, check_compacted
 from tests.chaos.history import History, Outcome, Send, check
 from tests.chaos.replicas import differences
 from tests.chaos.run import CLIENT
-from tests.integration.support import ADMIN
-from tests.processes import ProcessCluster, wait_until
+from tests.integration.support.clients import ADMIN
+from tests.support.processes import ProcessCluster, wait_until
 
 KEPT, DELETED, COMPACTED = "kept", "deleted", "compacted"
 PARTITIONS = 2

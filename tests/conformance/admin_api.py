@@ -16,8 +16,8 @@ from pathlib import Path
 
 from admin_api.server import HEAD_BYTES_MAX
 from tests.conformance.kafka_python import CACHE
-from tests.integration.support import make_topic
-from tests.processes import ProcessCluster
+from tests.integration.support.clients import make_topic
+from tests.support.processes import ProcessCluster
 
 VERSION = "4.32.5"
 WAITING = ("/admin/trace", "/admin/cluster/add-learner")

@@ -15,10 +15,10 @@ from importlib.metadata import version
 from pathlib import Path
 from xml.etree import ElementTree
 
-from benchmarks.ports import free_ports
 from chronik.testing import Cluster
 from tests.packaging import conda
-from tests.processes import ROOT
+from tests.support.processes import ROOT
+from tools.harness.ports import free_ports
 
 CACHE = ROOT / ".venv" / "conformance"
 TOOLS = (

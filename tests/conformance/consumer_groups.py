@@ -20,7 +20,7 @@ from chronik._kafka.client.administration import groups
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance import java
-from tests.processes import ProcessCluster, wait_until
+from tests.support.processes import ProcessCluster, wait_until
 
 PARTITIONS = 6
 NEEDS = {"confluent-kafka": (), "franz-go": ("go",), "java": ("javac", "mvn")}

@@ -17,10 +17,10 @@ from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
-from benchmarks import jars
 from tests.chaos.small_logs import read_partition
 from tests.conformance import definitions
-from tests.processes import ROOT, ProcessCluster, wait_until
+from tests.support.processes import ROOT, ProcessCluster, wait_until
+from tools.harness import jars
 
 HERE = Path(__file__).parent
 JARS = ROOT / ".venv" / "conformance" / "java" / "kafka-4.4.0"

@@ -17,7 +17,7 @@ import xml.etree.ElementTree as ElementTree
 from importlib.metadata import version
 from pathlib import Path
 
-from tests.processes import ROOT, ProcessCluster
+from tests.support.processes import ROOT, ProcessCluster
 
 CACHE = ROOT / ".venv" / "conformance"
 KAFKA_VERSION = "4.3"

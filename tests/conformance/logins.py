@@ -7,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from tests.conformance.java import HERE, JAVA, fetch
-from tests.login_site import login_site
+from tests.support.login_site import login_site
 
 
 def main():

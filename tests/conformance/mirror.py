@@ -2,7 +2,7 @@
 
 Every record must be equal at its offset, and a Java and a librdkafka group must continue with nothing lost or read twice.
 Before that, the page about moving is run against one broker.
-`tests/integration/test_mirror_move.py` makes the same move between two Chronik clusters.
+`tests/integration/broker/mirror/test_mirror_move.py` makes the same move between two Chronik clusters.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from tempfile import TemporaryDirectory
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from benchmarks import jars
-from benchmarks.processes import Children
-from benchmarks.systems import kafka
-from benchmarks.systems.base import RECONNECTING, wait_until
 from chronik._kafka.client.administration import topics
 from chronik._kafka.client.administration.groups import committed as committed_offsets
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance.moving_page import run_page
-from tests.processes import ROOT, ProcessCluster
+from tests.support.processes import ROOT, ProcessCluster
+from tools.harness import jars
+from tools.harness.children import Children
+from tools.harness.systems import kafka
+from tools.harness.systems.base import RECONNECTING, wait_until
 
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "500", "min.cleanable.dirty.ratio": "0.01"}
 TOPICS = {"plain": {"retention.ms": "-1"}, "compacted": COMPACTED, "transactional": {}, "both": COMPACTED}

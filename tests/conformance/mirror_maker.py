@@ -20,12 +20,12 @@ from pathlib import Path
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from benchmarks import jars
 from tests.chaos.history import check
 from tests.chaos.run import TOPIC, Load, read_final
-from tests.conditions import WAIT_S
 from tests.conformance.java import HERE, JARS
-from tests.processes import ProcessCluster, wait_until
+from tests.support.conditions import WAIT_S
+from tests.support.processes import ProcessCluster, wait_until
+from tools.harness import jars
 
 MIRROR_JARS = JARS.with_name("mirror-maker-4.3.2")
 PARTITIONS = 12

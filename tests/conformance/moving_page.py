@@ -7,8 +7,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
-from tests.integration.pages import Runner
-from tests.processes import ROOT, wait_until
+from tests.integration.support.pages import Runner
+from tests.support.processes import ROOT, wait_until
 
 PATIENCE_S = 120
 REPEATS = re.compile(r"^warning: up to .* will run again: .*\n", re.MULTILINE)

@@ -18,7 +18,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance import java
-from tests.processes import ProcessCluster, wait_until
+from tests.support.processes import ProcessCluster, wait_until
 
 NEEDS = {"confluent-kafka": (), "franz-go": ("go",), "java": ("javac", "mvn")}
 KINDS = ("good", "good", "flaky", "good", "bad", "slow", "held")

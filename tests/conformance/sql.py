@@ -19,12 +19,12 @@ from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 import chronik
-from benchmarks import jars
-from benchmarks.systems import kafka
-from benchmarks.systems.base import wait_until
 from chronik._cluster import redirection
 from chronik.testing import Cluster
 from tests.conformance.mirror import COMPACTED, PATIENCE_S, SMALL_JVM, apache_kafka
+from tools.harness import jars
+from tools.harness.systems import kafka
+from tools.harness.systems.base import wait_until
 
 PARTITIONS = 3
 TOPICS = {"shop.orders-eu": {}, "compacted": COMPACTED, "avro": {}}

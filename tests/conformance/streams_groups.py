@@ -14,7 +14,7 @@ from chronik._kafka.client.administration import groups
 from chronik._kafka.client.administration.group_members import describe_members
 from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.conformance import java
-from tests.processes import EndedError, ProcessCluster, wait_until
+from tests.support.processes import EndedError, ProcessCluster, wait_until
 
 GROUP = "shop"
 REGIONS = {f"customer-{number}": f"region-{number % 5}" for number in range(20)}

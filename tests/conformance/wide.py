@@ -17,9 +17,9 @@ from pathlib import Path
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.conditions import WAIT_S
 from tests.conformance.java import JAVA, TOOLS, fetch
-from tests.processes import ProcessCluster, wait_until
+from tests.support.conditions import WAIT_S
+from tests.support.processes import ProcessCluster, wait_until
 
 TOPIC = "wide"
 PARTITIONS = 1000

@@ -4,11 +4,11 @@ import json
 import secrets
 from pathlib import Path
 
-from tests.certificates import make_authority, make_certificate
 from tests.containers import images, machine
 from tests.containers.machine import ADDRESS, BRIDGE, state
 from tests.containers.programs import run
-from tests.processes import wait_until
+from tests.support.certificates import make_authority, make_certificate
+from tests.support.processes import wait_until
 
 PODS = "10.88.0.0/24"
 PODS_IPV6 = "fd88::/64"

@@ -7,7 +7,7 @@ from threading import Event, Thread
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.reports import Reports
+from tests.support.reports import Reports
 
 TOPIC = "counted"
 PARTITIONS = 12

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.containers import programs
 from tests.containers.programs import run
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 STATE = "CHRONIK_TEST_MACHINE"
 """The variable with the machine's directory. Only its processes have it."""

@@ -13,13 +13,13 @@ import httpx
 import pytest
 from confluent_kafka import Producer
 
-from tests.certificates import make_authority, make_certificate
 from tests.containers import images, kubernetes, machine
 from tests.containers.clients import CONSOLE, ON_A_TEST_MACHINE, advertised
 from tests.containers.load import counting, read_all
 from tests.containers.machine import ADDRESS
 from tests.containers.programs import run
 from tests.containers.release import CHART, TRIAL, Release, wait_for
+from tests.support.certificates import make_authority, make_certificate
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1500), ON_A_TEST_MACHINE]
 OUTSIDE = f"{ADDRESS}:30092"

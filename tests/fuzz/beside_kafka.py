@@ -16,7 +16,7 @@ from tests.fuzz.honest import PARTITIONS, Honest
 from tests.fuzz.hostile import QUIET_SECONDS, TOPIC_SETTINGS, Plan, lower_priority, run_attack
 from tests.fuzz.sessions import Attack
 from tests.fuzz.values import HONEST, SCRATCH, STABLE
-from tests.wire import Wire
+from tests.support.wire import Wire
 
 WARM_SECONDS = 120
 

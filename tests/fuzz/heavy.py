@@ -17,7 +17,7 @@ from chronik._kafka.protocol._generated.produce import PartitionProduceData, Pro
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from tests.fuzz.typed import Typed
-from tests.wire import Wire
+from tests.support.wire import Wire
 
 LARGE: Final = "large"
 """Topic that gets MEGABYTES of records."""

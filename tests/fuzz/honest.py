@@ -10,7 +10,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 
 from tests.chaos.history import History, Outcome, Send, check
 from tests.fuzz.values import HONEST
-from tests.integration.support import QUIET
+from tests.integration.support.clients import QUIET
 
 PARTITIONS = 3
 RECORDS_PER_SECOND = 50

@@ -28,9 +28,9 @@ from tests.fuzz.heavy import LARGE, RECOMPRESSED, attack_heavily
 from tests.fuzz.honest import PARTITIONS, Honest
 from tests.fuzz.sessions import FIRST_PATIENT, Attack, Session
 from tests.fuzz.values import HONEST, INTERNAL, SCRATCH, STABLE
-from tests.integration.support import make_topic
-from tests.processes import NodeProcess, ProcessCluster, wait_until
-from tests.wire import Wire
+from tests.integration.support.clients import make_topic
+from tests.support.processes import NodeProcess, ProcessCluster, wait_until
+from tests.support.wire import Wire
 
 MIB = 1 << 20
 BUDGET_BYTES = BUDGET_BYTES_MIN

@@ -28,9 +28,9 @@ from chronik._kafka.protocol.message import Structure
 from tests.fuzz.hostile import ENVIRONMENT
 from tests.fuzz.typed import SERVED, Typed, harmless, typed
 from tests.fuzz.values import STABLE, Known
-from tests.integration.support import make_topic
-from tests.processes import NodeProcess, ProcessCluster
-from tests.wire import Wire
+from tests.integration.support.clients import make_topic
+from tests.support.processes import NodeProcess, ProcessCluster
+from tests.support.wire import Wire
 
 SECONDS = 10.0
 HEAD_BYTES = 100

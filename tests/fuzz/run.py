@@ -14,8 +14,8 @@ from pathlib import Path
 from random import Random
 
 from tests.fuzz.frames import KINDS
-from tests.integration.support import make_topic, produce, producer_of
-from tests.processes import NodeProcess, ProcessCluster
+from tests.integration.support.clients import make_topic, produce, producer_of
+from tests.support.processes import NodeProcess, ProcessCluster
 
 CONNECTIONS = 16
 ANSWER_SECONDS = 0.03

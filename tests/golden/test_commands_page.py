@@ -12,6 +12,8 @@ from cli.app import app as server
 from cli.ctl.app import app as ctl
 from cli.ctl.command import BOTH, REGISTRY
 
+pytestmark = pytest.mark.area("jobs", "commands")
+
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"
 MARKER = "<!-- The rest is written by `make generate`. -->\n"
 EXPLAINED_ONCE = ("--watch", "--yes")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.azurite import azurite  # noqa: F401
-from tests.integration.minio import minio  # noqa: F401
-from tests.shared_clusters import repaired_after_a_failure  # noqa: F401
+from tests.integration.support.azurite import azurite  # noqa: F401
+from tests.integration.support.minio import minio  # noqa: F401
+from tests.support.shared_clusters import repaired_after_a_failure  # noqa: F401
 
 HERE = Path(__file__).parent
 

@@ -5,13 +5,13 @@ import shutil
 import httpx
 import pytest
 
-from benchmarks.ports import free_base
 from tests.packaging.newest import PROJECT
 from tests.packaging.test_light_install import Project
 from tests.packaging.versions import lower_bounds
-from tests.processes import wait_until
+from tests.support.processes import wait_until
+from tools.harness.ports import free_base
 
-pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(900)]  # they install from the package index
+pytestmark = [pytest.mark.area("jobs"), pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(900)]  # they install from the package index
 (OLDEST_CELERY,) = lower_bounds(PROJECT["optional-dependencies"]["celery"])
 OLDEST = (OLDEST_CELERY, "kombu==5.5.2")
 """The oldest Celery that Chronik allows, with the oldest kombu that this Celery allows."""

@@ -19,6 +19,8 @@ from tests.packaging import conda
 from tests.packaging.build import turn_to_build
 from tests.packaging.newest import PROJECT, PYTHONS
 
+pytestmark = pytest.mark.slow
+
 WORKFLOW = CHECKOUT / ".github/workflows/ci.yml"
 PLATFORMS = ["x86_64-manylinux_2_28", "aarch64-manylinux_2_28", "aarch64-apple-darwin", "x86_64-apple-darwin", "x86_64-pc-windows-msvc"]
 OLDEST_MACOS = "14.0"

@@ -12,7 +12,7 @@ import pytest
 
 from tests.packaging.build import PINNED, clean_environment
 
-pytestmark = pytest.mark.timeout(900)  # they install from the package index
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # they install from the package index
 NO_COMPILER = "no-such-compiler"
 REFUSAL = "chronik cannot be compiled"
 ADVICE = "from chronik._packages import HERE, how_to_compile; print(how_to_compile(HERE))"

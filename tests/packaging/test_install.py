@@ -19,14 +19,14 @@ import pytest
 from kafka import KafkaConsumer, KafkaProducer
 
 import chronik
-from benchmarks.ports import free_base
 from chronik._packages import CHECKOUT, PACKAGES, PLACE, VARIABLE
 from raft.transport import protobuf
 from setup import COMPILED, KOMBU_HOOK
 from tests.packaging.build import clean_environment
+from tools.harness.ports import free_base
 
 # It may compile, and it installs from the package index.
-pytestmark = [pytest.mark.timeout(900), pytest.mark.cluster]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.cluster]
 OUR_NAMES = (*PACKAGES, "client", "tests", "tools")
 RECORDS = [b"%d" % number for number in range(100)]
 

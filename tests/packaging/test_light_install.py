@@ -13,12 +13,12 @@ import pytest
 from confluent_kafka import Producer
 from uv import find_uv_bin
 
-from benchmarks.ports import free_base
 from chronik._base.place import POD_VARIABLE
 from chronik._packages import CHECKOUT
 from chronik.testing import Schema
 from tests.packaging.build import PINNED, clean_environment
-from tests.processes import wait_until
+from tests.support.processes import wait_until
+from tools.harness.ports import free_base
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, pytest.mark.timeout(900)]  # they install from the package index
 FOUR = {"chronik", "cramjam", "crc32c", "msgspec"}

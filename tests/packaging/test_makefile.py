@@ -13,7 +13,7 @@ import pytest
 
 from chronik._packages import CHECKOUT
 from tests import release_check
-from tests.conditions import WAIT_S
+from tests.support.conditions import WAIT_S
 
 
 def test_help_lists_each_target_once_in_a_group():
@@ -21,7 +21,9 @@ def test_help_lists_each_target_once_in_a_group():
     groups = {title: [line.split()[0] for line in lines] for title, *lines in map(str.splitlines, printed.split("\n\n"))}
     targets = set(re.findall(r"^([a-z][a-z-]*):", (CHECKOUT / "Makefile").read_text(), re.MULTILINE))
     assert sorted(target for group in groups.values() for target in group) == sorted(targets)
-    assert "cluster" in groups["Use"]
+    first = next(iter(groups.values()))
+    assert len(first) == 10
+    assert {"cluster", "check", "test", "test-all"} <= set(first)
 
 
 @pytest.fixture

@@ -10,6 +10,8 @@ import pytest
 
 from setup import COMPILED
 
+pytestmark = pytest.mark.smoke
+
 ROOT = Path(__file__).parents[2]
 ORDERINGS = {"__lt__", "__le__", "__gt__", "__ge__"}
 

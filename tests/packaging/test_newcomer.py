@@ -8,21 +8,22 @@ import os
 import pwd
 import re
 import signal
+import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 import pytest
 
-from benchmarks.install import GIT, measure, newcomer
-from benchmarks.ports import free_base
 from chronik._packages import CHECKOUT
-from tests.examples import some
-from tests.needs import lacking
 from tests.packaging import conda
 from tests.packaging.build import turn_to_build
+from tests.support.examples import some
+from tests.support.needs import lacking
 from tests.systems import tutorial
 from tools import wheels
+from tools.harness.newcomer import GIT, newcomer
+from tools.harness.ports import free_base
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1800)]
 PYTHONS = re.findall(r"Programming Language :: Python :: (3\.\d+)", (CHECKOUT / "pyproject.toml").read_text())
@@ -82,4 +83,5 @@ def test_the_tutorial_works(python, source, installer, request, capsys):
 
 
 def test_the_benchmark_of_the_installation_runs():
-    assert "tests passed after" in measure(sys.executable, "uv", GIT)
+    command = [sys.executable, "-m", "benchmarks.install", "--installers", "uv"]
+    assert "tests passed after" in subprocess.check_output(command, cwd=CHECKOUT, text=True)

@@ -9,12 +9,13 @@ from contextlib import ExitStack, closing
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer
 
-from benchmarks.ports import free_ports
 from tests.packaging.machine import START, Machine
-from tests.processes import wait_until
-from tests.reports import Reports
+from tests.support.processes import wait_until
+from tests.support.reports import Reports
+from tools.harness.ports import free_ports
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.timeout(900),
     pytest.mark.cluster,
     pytest.mark.skipif(sys.platform != "linux", reason="only Linux has many loopback addresses"),

@@ -23,7 +23,7 @@ MARKERS = {
     "numpy": ";python_version<'3.15'",
 }
 """Limits of some pins: elsewhere, the version that Python 3.11 gets on Linux has no wheel."""
-TESTS = ["tests/unit", "tests/integration/test_clients.py", "tests/integration/test_admin.py"]
+TESTS = ["tests/unit", "tests/integration/broker/clients/test_clients.py", "tests/integration/broker/clients/test_admin.py"]
 
 
 def lower_bounds(requirements: Iterable[str]) -> list[str]:

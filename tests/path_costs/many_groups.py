@@ -29,7 +29,7 @@ from raft.core.membership import encode, simple
 from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
 from raft.wire import LeaderNews, NodeIdentity
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Entry, EntryKind, GroupId, group_id
 from wal.logs.store import WalStore

@@ -88,7 +88,12 @@ def test_only_modules_of_the_broker_are_counted() -> None:
         measure.too_much({}, {})
     assert dict(counter.places) == {"wal/frame.py:pad_length": 1}
     assert place_of(str(ROOT / "wal/frame.py")) == "wal/frame.py"
-    assert place_of(str(ROOT / "tests/memory_filesystem.py")) == place_of(str(ROOT / "tests/processes.py")) == place_of("/elsewhere/x.py") == ""
+    assert (
+        place_of(str(ROOT / "tests/support/memory_filesystem.py"))
+        == place_of(str(ROOT / "tests/support/processes.py"))
+        == place_of("/elsewhere/x.py")
+        == ""
+    )
 
 
 def test_copies_of_imported_modules_can_not_be_counted() -> None:

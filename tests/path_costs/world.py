@@ -21,8 +21,8 @@ from raft.core.membership import encode, simple
 from raft.driver import Driver, DriverSettings
 from raft.driver import World as Surroundings
 from raft.wire import NodeIdentity
-from tests.clock import ManualClock
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.clock import ManualClock
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.fakes import World as HandlerWorld
 from wal.entry import GroupId, group_id

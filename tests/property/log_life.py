@@ -16,9 +16,9 @@ from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker
 from chronik._kafka.records.reader import Record
-from tests.memory_filesystem import Keep, MemoryFileSystem
 from tests.simulation.cleaning.ledger import Ledger, batches_of, consume
 from tests.simulation.files import PowerCut, SimFileSystem
+from tests.support.memory_filesystem import Keep, MemoryFileSystem
 from tests.unit.replicas.compacted import GROUP, Node
 from tests.unit.wal.helpers import settle
 from wal.api import AppliedState

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from broker.security.acls import OPERATIONS as POSSIBLE
 from broker.security.acls import Rights, Rules, select
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.security.support import by_resource
 
 NAMES = st.sampled_from(["a", "ab", "abc", "b", "*"])

@@ -28,7 +28,7 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker, markers_of, read_marker
 from chronik._kafka.records.reader import Record, read_batch
 from raft.api import Proposal
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.partition.fakes import Replica
 from wal.entry import Buffer, Entry, EntryKind
 

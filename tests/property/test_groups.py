@@ -19,8 +19,8 @@ from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.records import GroupKey, decode_group, decode_key
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import read_batches
-from tests.examples import examples
-from tests.strict import strict_coordinators
+from tests.support.examples import examples
+from tests.support.strict import strict_coordinators
 from tests.unit.coordinator.support import Answer, Groups
 
 PARTITIONS = 6

@@ -11,7 +11,7 @@ from h2.settings import SettingCodes
 from raft import http2
 from raft.http2 import CALLER_OPENING, PREFACE, SERVER_OPENING, EndedError, Http2, Http2Error, asks_for_one_stream, frame, message_prefix
 from raft.transport.headers import metadata_of, request_headers, response_headers, status_of
-from tests.examples import examples
+from tests.support.examples import examples
 
 LIMIT = 100_000
 REQUEST = request_headers("node:9093", False, "/a/B", [("text", "x" * 300), ("data-bin", bytes(range(200)))])

@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.examples import examples
-from tests.memory_filesystem import Keep
 from tests.property.log_life import CONFIG, HOUR, TRANSACTIONAL, Life, Replica
 from tests.simulation.files import SimFileSystem
+from tests.support.examples import examples
+from tests.support.memory_filesystem import Keep
 from tests.unit.replicas.compacted import Inside
 from tests.unit.wal.helpers import settle
 from wal.segments.segment import segment_name

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 import broker.handlers
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsResponse
-from tests.examples import examples
 from tests.property.frames import SYNC, example, module_of, request_type
+from tests.support.examples import examples
 from tests.unit.handlers.fakes import Client, World, decode_answer
 
 

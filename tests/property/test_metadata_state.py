@@ -16,7 +16,7 @@ from broker.metadata.planning.assignment import BrokerLoad, place
 from broker.metadata.records import CredentialChanged, PartitionMove, decode_records, encode_records
 from chronik._kafka.security.acls import Acl, AclFilter
 from chronik._kafka.security.credentials import SHA_256, SHA_512, Credential
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.metadata.support import Replica, topic_id
 
 NAMES = st.sampled_from(["a", "b", "c.d", "c_d", "__consumer_offsets", "!"])

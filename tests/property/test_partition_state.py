@@ -22,7 +22,7 @@ from chronik._kafka.records.batch import MAX_SEQUENCE, TRANSACTIONAL_BIT, stored
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker
 from chronik._kafka.records.reader import Record, read_batches
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.partition.fakes import Replica, batch, idempotent
 from wal.entry import EntryKind
 

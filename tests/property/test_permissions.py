@@ -17,6 +17,8 @@ from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.group_world import GroupWorld
 from tests.unit.handlers.rights import ask
 
+pytestmark = pytest.mark.medium
+
 OPEN = {17, 18, 36}
 HIDDEN = "hidden"
 """A topic that no request names. Some have its id."""

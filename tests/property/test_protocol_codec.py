@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from chronik._kafka.protocol.api_table import SERVED
 from chronik._kafka.protocol.errors import ProtocolError
-from tests.examples import some
+from tests.support.examples import some
 from tests.unit.protocol.oracles import (
     KIO_KEYS,
     NEXT_KEYS,
@@ -30,6 +30,8 @@ from tests.unit.protocol.oracles import (
     to_ours,
 )
 from tools.codec import kafka_json
+
+pytestmark = pytest.mark.medium
 
 KEYS = [*SERVED, *NEXT_KEYS, *KIO_KEYS]
 CASES = st.deferred(lambda: st.sampled_from(cases(KEYS)))

@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raft.core.core import Role
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.raft.core.cluster import Broken, Cluster
 
 Move = tuple[int, int, int]

@@ -14,7 +14,7 @@ from chronik._kafka.records import contents
 from chronik._kafka.records.batch import HEADER_BYTES, check_batches, max_timestamp, stamp, stored_batches
 from chronik._kafka.records.builder import build_batch, seal
 from chronik._kafka.records.reader import Record, RecordError, read_batch, read_batches
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.partition.preparation import prepared
 
 LIMIT = 1 << 20

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from broker.partition.config import TopicConfig
 from broker.replicas.retention import ROUND_MS, Retention
 from chronik._kafka.records.reader import read_batches
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.replicas.compacted import GROUP, Node
 from tests.unit.wal.helpers import settle
 

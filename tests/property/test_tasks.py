@@ -10,7 +10,7 @@ from broker.metadata.operations.operations import BeginMoves, CancelTask, Confir
 from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import DECOMMISSION, DONE, FAILED, REBALANCE, REPLACE, RESTART, RUNNING, progress_of
 from chronik._kafka.errors import ErrorCode
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.metadata.clusters import TOPIC, cluster, register, settle
 from tests.unit.metadata.support import Replica
 

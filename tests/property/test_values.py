@@ -13,7 +13,7 @@ from chronik._values.path import expand_path, read_path
 from chronik._values.secret import read_secret, read_token
 from chronik._values.size import read_size
 from chronik._values.text import decode_text, read_text_file
-from tests.examples import examples
+from tests.support.examples import examples
 
 seeded = settings(derandomize=True, max_examples=examples(60))
 wrappers = st.sampled_from(["{}", " {} ", "{}\r", "{}\r\n", '"{}"', "'{}'\r", "\ufeff{}", "{}\u00a0"])

@@ -10,8 +10,8 @@ import pytest
 from crc32c import crc32c
 
 from chronik._base.errors import DamageError, DataDirectoryError, DiskFullError, FlushError, WalError
-from tests.examples import FEW, examples
-from tests.memory_filesystem import Keep, MemoryFileSystem
+from tests.support.examples import FEW, examples
+from tests.support.memory_filesystem import Keep, MemoryFileSystem
 from tests.unit.wal.power_cuts import moments
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import load_checkpoint
@@ -20,6 +20,8 @@ from wal.journal.recovery import scan_file
 from wal.logs.store import WalStore
 from wal.segments.segment import segment_name
 from wal.settings import BLOCK_BYTES, WalSettings
+
+pytestmark = pytest.mark.medium
 
 SETTINGS = WalSettings(
     checkpoint_segments_max=2,

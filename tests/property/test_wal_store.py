@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from chronik._base.errors import TemporaryError
-from tests.examples import examples
 from tests.simulation.files import PowerCut, SimFileSystem
+from tests.support.examples import examples
 from wal.api import AppliedState, HardState, Job, RewriteJob
 from wal.entry import Buffer, Entry, GroupId, group_id
 from wal.headroom import Headroom

@@ -15,7 +15,7 @@ from raft import wire
 from raft.core.message import Message, MessageType
 from raft.transport import chronik_raft_pb2 as pb
 from raft.wire import Batch, Call, LeaderNews, NodeIdentity, WireError, decode_batch, encode_batch
-from tests.examples import examples
+from tests.support.examples import examples
 from wal.entry import RANGE_BYTES, Entry, EntryKind, GroupId, group_id
 
 number = st.integers(0, 2**63 - 1)

@@ -10,9 +10,9 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 from typer.testing import CliRunner
 
 from cli.ctl.app import app
-from tests.integration.support import ADMIN, make_topic, produce, producer_of, wait_applied
-from tests.processes import wait_until
+from tests.integration.support.clients import ADMIN, make_topic, produce, producer_of, wait_applied
 from tests.releases.stored import LONG_AGO_MS, consumer_of, records_of
+from tests.support.processes import wait_until
 
 FOREVER = {"retention.ms": "-1"}
 TIERED = {**FOREVER, "remote.storage.enable": "true", "segment.bytes": "1048576", "local.retention.bytes": "1", "file.delete.delay.ms": "0"}

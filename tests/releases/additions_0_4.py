@@ -5,7 +5,7 @@ import subprocess
 import sys
 from contextlib import closing
 
-from tests.integration.support import make_topic, produce, producer_of, wait_applied
+from tests.integration.support.clients import make_topic, produce, producer_of, wait_applied
 from tests.releases import celery_tasks
 from tests.releases.additions import FOREVER, ctl
 from tests.releases.stored import consumer_of, records_of

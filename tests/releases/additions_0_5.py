@@ -12,11 +12,11 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.integration.support import make_topic, produce, producer_of
-from tests.processes import free_ports, wait_until
+from tests.integration.support.clients import make_topic, produce, producer_of
 from tests.releases.additions import FOREVER, ctl
 from tests.releases.additions_0_4 import values_of
 from tests.releases.names import fields
+from tests.support.processes import free_ports, wait_until
 
 REGISTRY_PORT = "CHRONIK_SCHEMA_REGISTRY_PORT"
 MEMOS = [b"right", b"wrong"]

@@ -11,12 +11,12 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.integration.support import make_topic, produce, producer_of
-from tests.processes import free_ports, wait_until
+from tests.integration.support.clients import make_topic, produce, producer_of
 from tests.releases.additions import FOREVER, TIERED, ctl, tiers_of
 from tests.releases.additions_0_5 import Shop, text_at
 from tests.releases.names import fields
 from tests.releases.stored import consumer_of, records_of
+from tests.support.processes import free_ports, wait_until
 
 STATES = ("dead", "retrying", "delayed", "waiting")
 THINNED_TOPICS = {"reminders": "reminders", "reminders-tiered": "tiered_reminders"}

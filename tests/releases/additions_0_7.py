@@ -3,10 +3,10 @@
 import json
 from pathlib import Path
 
-from tests.integration.support import make_topic
-from tests.processes import wait_until
+from tests.integration.support.clients import make_topic
 from tests.releases.additions import FOREVER, ctl
 from tests.releases.additions_0_6 import Warehouse
+from tests.support.processes import wait_until
 
 PALLETS = ("delayed", "done", "broken-open", "broken-discarded", "done-too", "replayed")
 QUICK_RATE = "pallets:100/s"

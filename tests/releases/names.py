@@ -9,10 +9,10 @@ from pathlib import Path
 from prometheus_client.parser import text_string_to_metric_families
 
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from tests import forks
-from tests.integration.machine import Machine
-from tests.processes import wait_until
-from tests.wire import Wire
+from tests.integration.support.machine import Machine
+from tests.support import forks
+from tests.support.processes import wait_until
+from tests.support.wire import Wire
 
 NOT_READ = re.compile("profile|flamegraph|trace|live$|{")
 """Routes that take seconds, are no JSON, or need an argument."""

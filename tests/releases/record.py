@@ -14,9 +14,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.integration.buckets import OFTEN
-from tests.processes import ProcessCluster, wait_until
+from tests.integration.support.buckets import OFTEN
 from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, names, stored
+from tests.support.processes import ProcessCluster, wait_until
 
 HERE = Path(__file__).parent
 SETTLE_S = 15

@@ -3,8 +3,8 @@
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from tests.integration.support import ADMIN, QUIET, make_topic, producer_of
-from tests.processes import wait_until
+from tests.integration.support.clients import ADMIN, QUIET, make_topic, producer_of
+from tests.support.processes import wait_until
 
 ENVIRONMENT = {
     "CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "2",

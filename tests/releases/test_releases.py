@@ -13,12 +13,12 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 from kombu import Queue
 
 from broker.metadata.levels import FEATURE_LEVEL, RELEASES
-from tests.integration.support import ADMIN, make_topic, settle_leaders
-from tests.processes import ROOT, ProcessCluster, wait_until
+from tests.integration.support.clients import ADMIN, make_topic, settle_leaders
 from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, celery_tasks, names, stored
-from tests.wire import Wire
+from tests.support.processes import ROOT, ProcessCluster, wait_until
+from tests.support.wire import Wire
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 HERE = Path(__file__).parent
 FORMAT_1 = "3d34bdca"
 WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0", "07f031b9": "0.5.0", "21ceac7d": "0.6.0", "b3533404": "0.7.0"}
@@ -132,7 +132,7 @@ def test_what_0_4_added_is_whole(cluster, release):
 
 
 def finish_outbox(shop):
-    """The recorded tables are SQLite's. Those of PostgreSQL must be the ones that tests/topics/outbox works with."""
+    """The recorded tables are SQLite's. Those of PostgreSQL must be the ones that tests/integration/jobs/topics/outbox works with."""
     assert shop.run("chronik outbox sql").startswith((shop.folder / "postgresql.sql").read_text())  # later releases only append updates
     assert shop.execute("select topic from chronik_outbox_plan where topic != '(cluster)'") == [("receipts",)]
     with shop.relaying() as metrics_url:

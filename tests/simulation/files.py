@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from tests.memory_filesystem import MemoryFile, MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFile, MemoryFileSystem
 from wal.entry import Buffer
 
 CHANGES_MAX = 1_000_000

@@ -15,22 +15,22 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.version import running
-from tests.examples import some
+from tests.simulation.backup.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
+from tests.simulation.backup.restore_mutants import LATER_MUTANTS, REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.cleaning.mutants import CLEANING_MUTANTS, MARKER_MUTANTS
 from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
 from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
+from tests.simulation.jobs.limit_mutants import LIMIT_MUTANTS
+from tests.simulation.jobs.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS, START_MUTANTS
+from tests.simulation.jobs.thinning_mutants import THINNING_MUTANTS, TIERED_JOB_MUTANTS
 from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
 from tests.simulation.pipelining.mutants import PIPELINING_MUTANTS
-from tests.simulation.queues.limit_mutants import LIMIT_MUTANTS
-from tests.simulation.queues.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS, START_MUTANTS
-from tests.simulation.queues.thinning_mutants import THINNING_MUTANTS, TIERED_JOB_MUTANTS
-from tests.simulation.remote.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIERING_MUTANTS
-from tests.simulation.remote.restore_mutants import LATER_MUTANTS, REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
 from tests.simulation.whole.mutants import NODE_MUTANTS
 from tests.simulation.wide.mutants import WIDE_MUTANTS
 from tests.simulation.workloads import run_seed
+from tests.support.examples import some
 
 MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "replication": REPLICATION_MUTANTS,

@@ -21,13 +21,13 @@ from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
 from raft.peer import Timing
 from raft.wire import NodeIdentity
-from tests.memory_filesystem import Keep
 from tests.simulation.files import SimFileSystem
 from tests.simulation.meta import MetaReplica
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.snapshots import carry_snapshot
 from tests.simulation.watching import WatchedStore, watch_post, watched_port
 from tests.simulation.world import CLUSTER_ID, Port, SimClock, SimDisk
+from tests.support.memory_filesystem import Keep
 from wal.api import AppliedState
 from wal.entry import META_GROUP, Buffer, GroupId
 from wal.logs.store import WalStore

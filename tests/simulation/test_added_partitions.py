@@ -4,6 +4,8 @@ import pytest
 
 from tests.unit.shares.bench import Bench
 
+pytestmark = pytest.mark.area("jobs")
+
 
 def add_and_crash(bench, index):
     """Add the partition, write a record to it, and restart. Returns whether the node has started from metadata without it."""

@@ -12,9 +12,9 @@ import pytest
 
 from broker.version import running
 from chronik._packages import VARIABLE
-from tests.examples import some
 from tests.simulation.seeds import SHORT_RUNS
 from tests.simulation.workloads import WORKLOADS, run_seed
+from tests.support.examples import some
 
 PROGRAM = """
 import json, sys
@@ -26,7 +26,7 @@ print(running(), result.fingerprint, result.events, sorted(result.counts.items()
 OTHER_MODULES = "compiled" if running() == "interpreted" else "interpreted"
 ROOT = Path(__file__).parents[2]
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]  # may have to wait for the compiler
+pytestmark = [pytest.mark.area("packaging"), pytest.mark.slow, pytest.mark.timeout(900)]  # may have to wait for the compiler
 
 
 def check_the_same_trace(seed: int, workload: str, modules: str, **options: object) -> None:

@@ -6,10 +6,12 @@ from broker.config import Seed
 from broker.metadata.image import BrokerImage, MetadataImage
 from broker.metadata.operations.operations import NewTopic
 from broker.node.health.voters import voters_problem
-from tests.examples import examples
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import WholeCluster
+from tests.support.examples import examples
 from wal.entry import META_GROUP
+
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture

@@ -17,6 +17,8 @@ from tests.simulation.mirrors.source import GROUP, TOPIC, SourceLog
 from tests.simulation.whole.process import WALL_MS
 from tests.unit.shares.bench import Bench, Member
 
+pytestmark = pytest.mark.area("jobs")
+
 
 @pytest.fixture
 def move(begin):

@@ -27,6 +27,8 @@ from tests.simulation.seeds import SEEDS
 from tests.simulation.whole.events import Events
 from tests.simulation.whole.process import WALL_MS
 
+pytestmark = pytest.mark.area("jobs")
+
 
 class Writes:
     """The requests of a revert, for a `SimSource`. It checks sequence numbers like Kafka."""

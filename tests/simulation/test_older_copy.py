@@ -9,10 +9,12 @@ from functools import partial
 import pytest
 
 from broker.replicas.lost_entries import LOST, METADATA, RECORDS
-from tests.examples import examples
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import HEAL_US, STEP_US, TOPICS, WholeCluster
+from tests.support.examples import examples
 from wal.filesystem import read_file
+
+pytestmark = pytest.mark.medium
 
 LOST_FOLDER = "data/quarantine/lost"
 

@@ -22,6 +22,8 @@ from tests.simulation.whole.cluster import TOPICS
 from tests.simulation.whole.operator import Operator
 from tests.simulation.whole.process import Process
 
+pytestmark = pytest.mark.slow
+
 AFTER_MS = 4_000
 
 

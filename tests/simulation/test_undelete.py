@@ -5,6 +5,8 @@ import pytest
 from tests.simulation.seeds import FIRST_SEED, SEEDS
 from tests.simulation.whole.mistakes import Mistakes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + SEEDS))

@@ -13,33 +13,33 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
 
+from tests.simulation.backup.backup import Backup
+from tests.simulation.backup.history import History
+from tests.simulation.backup.later_records import LaterRecords
+from tests.simulation.backup.replacements import Replacements
+from tests.simulation.backup.tiering import Tiering
+from tests.simulation.backup.topic_restores import TopicRestores
 from tests.simulation.cleaning.markers import PassingProducers
 from tests.simulation.cleaning.workload import KeyValues
 from tests.simulation.cluster import Cluster
 from tests.simulation.consumers import Consuming
 from tests.simulation.coordinating import Coordinating
 from tests.simulation.garbage import rare_collections
+from tests.simulation.jobs.cluster import QueueCluster
+from tests.simulation.jobs.letters import LetterCluster
+from tests.simulation.jobs.limits import LimitedCluster
+from tests.simulation.jobs.operators import OperatedCluster
+from tests.simulation.jobs.order import OrderedCluster
+from tests.simulation.jobs.starts import StartingCluster
+from tests.simulation.jobs.thinning import ThinnedCluster, TieredJobs
 from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.pipelining.workload import Pipelining
-from tests.simulation.queues.cluster import QueueCluster
-from tests.simulation.queues.letters import LetterCluster
-from tests.simulation.queues.limits import LimitedCluster
-from tests.simulation.queues.operators import OperatedCluster
-from tests.simulation.queues.order import OrderedCluster
-from tests.simulation.queues.starts import StartingCluster
-from tests.simulation.queues.thinning import ThinnedCluster, TieredJobs
-from tests.simulation.remote.backup import Backup
-from tests.simulation.remote.history import History
-from tests.simulation.remote.later_records import LaterRecords
-from tests.simulation.remote.replacements import Replacements
-from tests.simulation.remote.tiering import Tiering
-from tests.simulation.remote.topic_restores import TopicRestores
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.streams import Streaming
 from tests.simulation.whole.cluster import WholeCluster
 from tests.simulation.wide.workload import Wide
 from tests.simulation.workload import Replication
-from tests.strict import strict_coordinators
+from tests.support.strict import strict_coordinators
 
 
 class Simulation(Protocol):

@@ -16,8 +16,8 @@ from chronik._base.errors import check
 from raft.api import Lane
 from raft.core.message import Message, MessageType
 from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
-from tests.memory_filesystem import Keep
 from tests.simulation.files import PowerCut, SimFileSystem
+from tests.support.memory_filesystem import Keep
 from wal.entry import GroupId
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ each operation that it can affect, so a test can change it at any time:
 - `free_bytes`: upper limit of the reported free space; at 0 no file can grow
 - `skip_fsync`: no fsync, and new journal files are sparse; for tests that do not need their data after a power failure
 
-Deterministic tests use `tests.memory_filesystem` instead.
+Deterministic tests use `tests.support.memory_filesystem` instead.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, IsolationLevel, KafkaErr
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from tests.chaos.deliveries import Deliveries, Hold, Log, Partition, Read
-from tests.conditions import WAIT_S
+from tests.support.conditions import WAIT_S
 
 SETTINGS = {"log_level": 0, "reconnect.backoff.max.ms": 500, "topic.metadata.refresh.interval.ms": 2000}
 REQUEST_S = 2

@@ -23,7 +23,7 @@ from random import Random
 from broker.partition.producers import REMEMBERED_BATCHES
 from tests.chaos.deliveries import Deliveries, Partition, Report, Sent, Transaction
 from tests.conformance import java
-from tests.processes import ROOT, EndedError
+from tests.support.processes import ROOT, EndedError
 
 CLIENT_ID = "short-lived"
 SHORT_TIMEOUT_S = 5

@@ -26,8 +26,8 @@ from tests.chaos.full import is_full
 from tests.chaos.short_lived.observers import SETTINGS, StableOffsets, follow, read_logs
 from tests.chaos.short_lived.programs import CLIENT_ID, LONG_TIMEOUT_S, Program
 from tests.chaos.short_lived.stalls import Stalls
-from tests.conditions import WAIT_S
-from tests.processes import ProcessCluster, wait_until
+from tests.support.conditions import WAIT_S
+from tests.support.processes import ProcessCluster, wait_until
 
 COORDINATOR = ("__transaction_state", 0)
 FILLER = "filler"

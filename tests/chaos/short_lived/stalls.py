@@ -7,7 +7,7 @@ import contextlib
 import threading
 from functools import partial
 
-from tests.processes import LOOPBACK, ProcessCluster, free_ports
+from tests.support.processes import LOOPBACK, ProcessCluster, free_ports
 
 PRODUCE_KEY = b"\0\0"
 CHUNK_BYTES = 1 << 16

@@ -14,11 +14,11 @@ from tempfile import TemporaryDirectory
 
 import psycopg
 
-from benchmarks.ports import free_ports
-from benchmarks.postgres import Postgres, find_programs
 from tests.conformance.applications import guide, many_ids, programs, upsert
 from tests.conformance.applications.traffic import Flow, Tally, table_writer, topic_writer
-from tests.processes import ProcessCluster
+from tests.support.processes import ProcessCluster
+from tools.harness.ports import free_ports
+from tools.harness.postgres import Postgres, find_programs
 
 
 def run(recipe, folder):

@@ -7,7 +7,7 @@ the second runs.
 import re
 from typing import NamedTuple
 
-from tests.processes import ROOT
+from tests.support.processes import ROOT
 
 PAGE = ROOT / "docs" / "guides" / "works-with.md"
 BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -14,7 +14,7 @@ from broker.coordinator.runtime.coordinators import NEW_NAMES_SHARE
 from tests.conformance.applications import programs
 from tests.conformance.applications.light_sink import LightSink
 from tests.conformance.applications.traffic import Flow, Tally, topic_writer
-from tests.processes import ProcessCluster, wait_until
+from tests.support.processes import ProcessCluster, wait_until
 
 BUDGET_BYTES = 128 << 20
 LAPS = 10

@@ -10,10 +10,10 @@ import time
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from benchmarks.jars import fetch
-from benchmarks.postgres import find_programs
 from tests.conformance.applications import guide
-from tests.processes import EndedError, wait_until
+from tests.support.processes import EndedError, wait_until
+from tools.harness.jars import fetch
+from tools.harness.postgres import find_programs
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "chronik-applications")
 PATIENCE_S = 600

@@ -13,13 +13,13 @@ from obstore.store import LocalStore
 from psycopg.rows import dict_row
 from psycopg.types.json import Jsonb
 
-from benchmarks.ports import free_ports
-from benchmarks.postgres import Postgres, find_programs
 from chronik._sql.debezium import PLACEHOLDER
 from tests.conformance.applications import programs
 from tests.conformance.applications.traffic import Tally
-from tests.delta_reader import read_rows
-from tests.processes import ProcessCluster
+from tests.support.delta_reader import read_rows
+from tests.support.processes import ProcessCluster
+from tools.harness.ports import free_ports
+from tools.harness.postgres import Postgres, find_programs
 
 TOPIC = "shop.public.orders"
 ROUNDS = 4

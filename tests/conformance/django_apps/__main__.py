@@ -8,9 +8,9 @@ import argparse
 import sys
 from functools import partial
 
-from benchmarks.postgres import find_programs
 from tests.conformance.applications.__main__ import outcome
 from tests.conformance.django_apps import airflow, pretalx, pretix, wagtail
+from tools.harness.postgres import find_programs
 
 CHECKS = {
     "wagtail": partial(wagtail.check, outbox=False),

@@ -9,11 +9,11 @@ from contextlib import ExitStack, contextmanager
 import httpx
 import psycopg
 
-from benchmarks.ports import free_ports
-from benchmarks.postgres import Postgres, find_programs
 from tests.conformance.django_apps.deployment import Site, install
 from tests.conformance.django_apps.faults import CONCURRENCY, Application, Trial
-from tests.processes import ProcessCluster
+from tests.support.processes import ProcessCluster
+from tools.harness.ports import free_ports
+from tools.harness.postgres import Postgres, find_programs
 
 REQUIREMENT = "apache-airflow[celery,postgres]==3.4.1"
 AIRFLOW = ("-m", "airflow")

@@ -13,7 +13,7 @@ import psutil
 from tests.conformance.applications.programs import CACHE, PATIENCE_S
 from tests.packaging import conda
 from tests.packaging.build import clean_environment, turn_to_build
-from tests.processes import ROOT, EndedError, wait_until
+from tests.support.processes import ROOT, EndedError, wait_until
 
 FOREIGN_VARIABLES = ("PYTHON", "CHRONIK", "DJANGO", "CELERY", "PRETALX", "PRETIX", "AIRFLOW")
 

@@ -4,11 +4,11 @@ from contextlib import ExitStack, contextmanager
 
 import psycopg
 
-from benchmarks.postgres import Postgres, find_programs
 from tests.conformance.django_apps.deployment import Site, install
 from tests.conformance.django_apps.faults import CONCURRENCY, Application, Trial
 from tests.conformance.django_apps.services import mail_sink, redis_url
-from tests.processes import ProcessCluster
+from tests.support.processes import ProcessCluster
+from tools.harness.postgres import Postgres, find_programs
 
 REQUIREMENT = "pretix==2026.10.1"
 SETUP = """

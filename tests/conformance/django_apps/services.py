@@ -8,10 +8,10 @@ from contextlib import contextmanager, suppress
 from email import message_from_bytes, policy
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
-from benchmarks.ports import free_ports
 from tests.conformance.applications.programs import CACHE
 from tests.packaging import conda
-from tests.processes import wait_until
+from tests.support.processes import wait_until
+from tools.harness.ports import free_ports
 
 
 class _Session(StreamRequestHandler):

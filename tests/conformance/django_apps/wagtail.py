@@ -4,7 +4,7 @@ At the end, a transaction stays open while the worker is idle. A task that left 
 """
 
 from tests.conformance.django_apps.deployment import Site, install
-from tests.processes import ProcessCluster
+from tests.support.processes import ProcessCluster
 
 REQUIREMENT = "wagtail==8.1.1"
 CHRONIK = ("-m", "chronik._command")

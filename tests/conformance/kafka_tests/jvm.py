@@ -12,8 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks import jars
-from tests import forks
+from tests.support import forks
+from tools.harness import jars
 
 HERE = Path(__file__).parent
 HOME = forks.ROOT / ".venv" / "conformance" / "kafka_tests"

@@ -4,7 +4,7 @@ import os
 import signal
 import sys
 
-from tests.forks.process import Fork
+from tests.support.forks.process import Fork
 
 if __name__ == "__main__":
     address, file = sys.argv[1:]

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.integration.older import older_version
-from tests.processes import ROOT
+from tests.integration.support.older import older_version
 from tests.releases.programs.runner import Runner
+from tests.support.processes import ROOT
 
 EARLIER = {"0.6.0": "21ceac7d"}
 TODAY = "today"

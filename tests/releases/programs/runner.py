@@ -6,9 +6,9 @@ import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.conditions import WAIT_S
+from tests.integration.jobs.topics.support import CHRONIK, started
 from tests.releases.programs import results
-from tests.topics.support import CHRONIK, started
+from tests.support.conditions import WAIT_S
 
 HERE = Path(__file__).parent
 

@@ -4,8 +4,8 @@ import httpx
 import pytest
 
 import chronik
-from benchmarks.ports import free_ports
-from tests.conditions import WAIT_S
+from tests.support.conditions import WAIT_S
+from tools.harness.ports import free_ports
 
 pytestmark = pytest.mark.cluster
 numbers = chronik.Topic("numbers", int)

@@ -8,8 +8,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 import chronik
-from tests.processes import ROOT
-from tests.topics.outbox.support import Shop, server
+from tests.integration.jobs.topics.outbox.support import Shop, server
+from tests.support.processes import ROOT
 
 pytestmark = pytest.mark.cluster
 patterns = chronik.Topic("patterns", str)

@@ -15,7 +15,7 @@ from broker.network.connection import Connection
 from broker.node.apis import SERVED_APIS
 from chronik._kafka.protocol.api_keys import APIS
 from tests.simulation.invariants import Broken
-from tests.simulation.queues.wire import use_virtual_time
+from tests.simulation.jobs.wire import use_virtual_time
 from tests.simulation.scheduler import SECOND_US
 from tests.unit.handlers.fakes import decode_answer
 

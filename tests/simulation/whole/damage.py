@@ -18,10 +18,10 @@ from contextlib import contextmanager
 from functools import partial
 
 from chronik._base.errors import DamageError
-from tests.harm import SEGMENT, Earlier, choose, harm, remember
 from tests.simulation.invariants import Broken
 from tests.simulation.scheduler import SECOND_US
 from tests.simulation.whole.cluster import HEAL_US, STEP_US, TOPICS, WholeCluster
+from tests.support.harm import SEGMENT, Earlier, choose, harm, remember
 from wal.entry import META_GROUP
 from wal.settings import BLOCK_BYTES
 from wal.tools.contents import Place, Span, read_contents

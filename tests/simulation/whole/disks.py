@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import TYPE_CHECKING
 
-from tests.harm import choose, harm, kind_of
 from tests.simulation.scheduler import SECOND_US
+from tests.support.harm import choose, harm, kind_of
 from wal.entry import META_GROUP
 from wal.filesystem import FileSystem, read_file
 from wal.journal.journal import BlockKind

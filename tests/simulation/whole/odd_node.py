@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from broker.backup.archive import Archive
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
+from tests.simulation.backup.cluster import BROKERS, TINY, BucketCluster
+from tests.simulation.backup.ledger_job import GROUP, LedgerJob
 from tests.simulation.invariants import Broken
-from tests.simulation.remote.cluster import BROKERS, TINY, BucketCluster
-from tests.simulation.remote.ledger_job import GROUP, LedgerJob
 from tests.simulation.scheduler import SECOND_US
 
 DAY_MS = 86_400_000

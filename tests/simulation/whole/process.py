@@ -17,11 +17,11 @@ from broker.node.node import Node
 from broker.remote.access import BucketAccess
 from chronik._base.errors import DataDirectoryError
 from raft.group import RaftGroup
-from tests.memory_filesystem import Keep
 from tests.simulation.files import SimFileSystem
 from tests.simulation.whole.loop import ProcessClock
 from tests.simulation.whole.transport import DelayedCalls, SimTransport
 from tests.simulation.world import SimDisk
+from tests.support.memory_filesystem import Keep
 from wal.entry import GroupId
 from wal.settings import WalSettings
 

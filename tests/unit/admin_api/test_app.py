@@ -17,8 +17,8 @@ from admin_api.metrics import MetricsText
 from admin_api.server import serve
 from broker.config import AdminConfig
 from broker.metrics import gauge
-from tests.conditions import until
-from tests.processes import free_ports
+from tests.support.conditions import until
+from tests.support.processes import free_ports
 from tests.unit.admin_api.fakes import LOCAL, REMOTE, FakeDiagnostics, FakeOperations, FakeTasks, FakeView, client_of
 
 

@@ -10,7 +10,7 @@ from starlette.responses import StreamingResponse
 
 from admin_api import connections
 from admin_api.server import serve_app
-from tests.conditions import until
+from tests.support.conditions import until
 
 
 async def test_websockets_are_passed_on_with_their_request_and_do_not_count(monkeypatch):

@@ -15,6 +15,8 @@ from broker.config import AdminConfig
 from cli.config import node_config
 from cli.config.settings import Settings
 
+pytestmark = pytest.mark.area("gateway")
+
 CERTIFICATES = {"kafka_tls.cert_file": "node.pem", "kafka_tls.client_ca_file": "ca.pem"}
 
 

@@ -9,6 +9,8 @@ from admin_api.access import Caller
 from admin_api.console_sessions import SESSIONS_MAX, Sessions
 from broker.node.parts.refused import Refused
 
+pytestmark = pytest.mark.area("gateway")
+
 SCOPE = {"headers": []}
 
 

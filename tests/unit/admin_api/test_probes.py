@@ -10,7 +10,7 @@ from admin_api.app import create_app
 from admin_api.connections import CONNECTIONS_MAX
 from admin_api.server import serve_app
 from broker.config import AdminConfig
-from tests.conditions import until
+from tests.support.conditions import until
 
 KUBELET = "GET {} HTTP/1.1\r\nHost: 10.1.2.3:8080\r\nUser-Agent: kube-probe/1.33\r\nAccept: */*\r\nConnection: close\r\n\r\n"
 PROBES = {

@@ -16,6 +16,8 @@ from cli.app import app as server_app
 from cli.ctl.app import COMMON_FLAGS
 from cli.ctl.app import app as ctl_app
 
+pytestmark = pytest.mark.area("commands")
+
 
 @pytest.fixture
 def route(monkeypatch):

@@ -16,7 +16,7 @@ from cli.certificates import folder
 from cli.certificates.authority import read_authority
 from cli.config import ConfigError, load, node_config
 from raft.transport.options import RemoteError, UnreachableError
-from tests.certificates import make_authority, make_certificate, make_pkcs12
+from tests.support.certificates import make_authority, make_certificate, make_pkcs12
 
 
 @pytest.fixture

@@ -12,12 +12,12 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.ports import free_base
 from cli import dev as dev_module
 from cli.config import ConfigError, load, node_config
 from cli.dev import DevCluster, DevOptions, make_plans, node_environment, write_config
 from cli.exits import Exit, StartError, describe_exit
-from tests.conditions import until
+from tests.support.conditions import until
+from tools.harness.ports import free_base
 
 # Reports that it is ready, then waits for a signal. "stubborn" ignores SIGTERM, "failing" exits before it is ready.
 STAND_IN = """

@@ -18,7 +18,7 @@ from cli.start import prepare_directory
 from tests.unit.wal.helpers import open_store
 from wal.filesystem import RealFileSystem
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="links need a privilege there")
+pytestmark = [pytest.mark.area("backup"), pytest.mark.skipif(sys.platform == "win32", reason="links need a privilege there")]
 
 
 def configured(data, **places):

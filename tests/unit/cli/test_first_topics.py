@@ -1,4 +1,4 @@
-"""KAFKA_CREATE_TOPICS in the configuration. tests/integration/test_standins.py has a node that creates them."""
+"""KAFKA_CREATE_TOPICS in the configuration. tests/integration/commands/test_standins.py has a node that creates them."""
 
 import random
 

@@ -17,7 +17,7 @@ from chronik._kafka.security.jaas import PLAIN_MODULE
 from cli import workers
 from cli.config import ConfigError, load, node_config
 from cli.config.handover import from_variables
-from tests.certificates import make_authority, make_certificate, make_pkcs12
+from tests.support.certificates import make_authority, make_certificate, make_pkcs12
 
 TWO = {
     "listeners": "PLAINTEXT://127.0.0.1:9092,my_out://:9094",

@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from benchmarks.ports import free_ports
 from broker.config import single_node
 from broker.network.listener import ListenError
 from broker.version import VERSION, describe
@@ -29,6 +28,7 @@ from cli.main import START_FLAGS, main, parse_simple_start, with_default_command
 from cli.start import notify_ready, prepare_directory
 from cli.testing.ports import Reservation
 from raft.transport.options import TransportError
+from tools.harness.ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.pace import READ_BYTES, Pace, PacedFileSystem
-from tests.processes import ROOT
+from tests.support.processes import ROOT
 from wal.filesystem import RealFileSystem
 
 

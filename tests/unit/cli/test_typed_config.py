@@ -13,7 +13,7 @@ from cli.config import ConfigError, find_file, load, node_config
 from cli.config.handover import from_variables
 from cli.config.kafka_settings import is_kafka_setting
 from cli.preflight import check_machine
-from tests.certificates import make_authority, make_certificate
+from tests.support.certificates import make_authority, make_certificate
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,7 @@ from math import inf
 
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.pool import ClientPool
-from tests.conditions import WAIT_S
+from tests.support.conditions import WAIT_S
 
 
 def test_a_slow_job_leaves_its_place_and_quick_ones_share_a_client_and_a_thread():

@@ -13,7 +13,7 @@ from chronik._kafka.client.producing.topic_queue import TopicQueue
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponsePartition
 from chronik._kafka.records.reader import Record
-from tests.examples import examples
+from tests.support.examples import examples
 
 PARTITIONS, NODES, RECORDS_MAX = 2, (1, 2), 4
 LATER_S = 1e12

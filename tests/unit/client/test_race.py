@@ -8,7 +8,7 @@ import pytest
 from chronik._kafka.client.connection import doubts as doubts_module
 from chronik._kafka.client.connection.doubts import FORGET_S, doubts
 from chronik._kafka.client.connection.race import AllFailedError, race
-from tests.conditions import WAIT_S
+from tests.support.conditions import WAIT_S
 
 _ports = count(1)
 

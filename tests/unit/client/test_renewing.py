@@ -7,7 +7,7 @@ import pytest
 
 from chronik._kafka.client.settings import cluster
 from chronik._kafka.client.settings.cluster import ClusterSettings
-from tests.certificates import make_authority, make_certificate
+from tests.support.certificates import make_authority, make_certificate
 
 
 def shake_hands(client, server_files):

@@ -1,7 +1,11 @@
 """A record arrives at an offset that the member already holds."""
 
+import pytest
+
 from chronik._kafka.client.sharing.holdings import Holdings, Job, TopicIdPartition
 from chronik._kafka.records.reader import Record
+
+pytestmark = pytest.mark.area("backup")
 
 SOURCE = TopicIdPartition("jobs", bytes(16), 0)
 

@@ -24,6 +24,8 @@ from cli.ctl.app import app
 from cli.ctl.command import session_of
 from cli.ctl.exits import CommandError
 
+pytestmark = pytest.mark.medium
+
 WORDS = st.text("ab1 @:/?#;%+ä{}", min_size=1, max_size=6)
 HOSTS = st.lists(st.sampled_from(["one", "two:9093", "[::1]:9094", "10.0.0.1:1"]), min_size=1, max_size=3, unique=True)
 TRANSPORTS = [None, "chronik", "chronik.celery:Transport", chronik.celery.Transport]

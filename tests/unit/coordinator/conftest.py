@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.strict import strict_coordinators
+from tests.support.strict import strict_coordinators
 
 
 @pytest.fixture

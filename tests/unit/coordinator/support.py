@@ -26,7 +26,7 @@ from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, prepared_batches, stamp
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 
 WALL_MS = 1_700_000_000_000
 TOPIC_ID = b"t" * 16

@@ -15,7 +15,7 @@ from broker.metadata.leaders import LeaderTable
 from broker.metadata.levels import RELEASE_0_7, RELEASE_0_8
 from broker.metadata.operations.controller import Controller
 from raft.calls import Calls
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 
 
 def calls_of(level, sessions, links, tasks):

@@ -11,7 +11,7 @@ from broker.partition.config import TopicConfig
 from broker.replicas.retention import Retention
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import read_batches
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.coordinator.support import Answer, Groups, marker
 from tests.unit.coordinator.transaction_world import Client, World
 

@@ -11,6 +11,8 @@ from broker.metadata.records import PartitionSpec, Restoration, TopicCreated
 from broker.metadata.tasks import RESTORE
 from tests.unit.coordinator.support import TOPIC_ID, Groups
 
+pytestmark = pytest.mark.area("backup")
+
 RESTORED_ID = b"r" * 16
 
 

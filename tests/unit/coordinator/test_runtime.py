@@ -9,7 +9,7 @@ from broker.coordinator.runtime.shard import APPENDED_TOGETHER_MAX, RUN_PER_TURN
 from broker.memory import MemoryBudget
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.records.reader import read_batches
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.coordinator.support import Replicas
 
 

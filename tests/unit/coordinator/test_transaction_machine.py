@@ -15,7 +15,7 @@ from broker.coordinator.transactions.records import decode_key, decode_value, en
 from broker.coordinator.transactions.state import DECIDED, EPOCH_EXHAUSTED, EPOCH_MAX, Transaction, TransactionState
 from chronik._base.errors import DamageError
 from chronik._kafka.errors import ErrorCode
-from tests.examples import examples
+from tests.support.examples import examples
 
 S = TransactionState
 TX = "tx"

@@ -27,7 +27,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.batch import TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.coordinator.transaction_world import DATA, IDS, PLACES, TX, Client, World
 
 SEEDS = 40

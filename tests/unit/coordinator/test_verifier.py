@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from broker.coordinator.transactions.verifier import Verifier
 from broker.partition.verification import TransactionQuestion
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 
 
 def test_the_coordinator_of_an_id_is_looked_up_once_for_all_its_partitions() -> None:

@@ -26,7 +26,7 @@ from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT, stored_
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import markers_of
 from chronik._kafka.records.reader import Record, read_batches
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.partition.fakes import FakeGroup
 from wal.entry import Entry, EntryKind, GroupId, group_id
 from wal.troubles import Troubles

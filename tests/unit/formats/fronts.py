@@ -15,7 +15,7 @@ from chronik._sql.loading.subjects import find_subject
 from chronik._topics.schemas import Schemas
 from chronik._topics.values import Values
 from gateway.registry.codec import Codec
-from tests.memory_source import MemorySource
+from tests.support.memory_source import MemorySource
 
 PREFIX = b"\0\0\0\0\1"
 CLASSES = {

@@ -20,7 +20,9 @@ from chronik import InvalidValueError
 from gateway.registry.errors import DataError
 from gateway.registry.formats.json_form import JsonForm
 from tests.unit.formats.fronts import CLASSES, Fronts, spelled
-from tests.unit.registry.harness import record
+from tests.unit.gateway.registry.harness import record
+
+pytestmark = pytest.mark.medium
 
 
 class Case(NamedTuple):

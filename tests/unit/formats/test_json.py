@@ -14,6 +14,8 @@ from chronik._topics.schemas import Schemas
 from chronik._topics.values import Values
 from tests.unit.formats.fronts import CLASSES, PREFIX, Fronts, spelled
 
+pytestmark = pytest.mark.area("jobs")
+
 LONG = "12345678901234567890.123456780"
 
 

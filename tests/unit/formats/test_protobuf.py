@@ -22,6 +22,8 @@ from gateway.registry.errors import DataError
 from gateway.registry.formats.json_form import JsonForm
 from tests.unit.formats.fronts import CLASSES, Fronts, spelled
 
+pytestmark = pytest.mark.area("jobs")
+
 
 class Case(NamedTuple):
     """`mapped`: as in the JSON mapping. `value`: what a field without a class gets."""

@@ -8,6 +8,8 @@ from chronik._formats.json_jobs import containing
 from chronik._formats.tasks import task_of
 from chronik._kafka.records.reader import Record
 
+pytestmark = pytest.mark.area("jobs")
+
 
 def record(**headers):
     return Record(0, 0, None, None, tuple(headers.items()))

@@ -8,10 +8,12 @@ from typing import Any
 import pytest
 
 from chronik._kafka.protocol.errors import ProtocolError
-from tests.examples import examples
 from tests.fuzz.sessions import Attack, Session
 from tests.fuzz.typed import SERVED, typed
 from tests.fuzz.values import BEYOND, HONEST, STABLE, Known
+from tests.support.examples import examples
+
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.slow

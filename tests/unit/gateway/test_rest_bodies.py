@@ -9,7 +9,7 @@ import pytest
 
 from gateway.rest.bodies import INFLATED_PIECE_BYTES, inflated
 from gateway.rest.errors import RestError
-from tests.examples import examples
+from tests.support.examples import examples
 
 
 def inflate(*arriving):

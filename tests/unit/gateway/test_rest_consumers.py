@@ -16,7 +16,7 @@ from gateway.node import Caller
 from gateway.rest import consumers, instances, produce_v2, threads
 from gateway.rest.app import create_app
 from gateway.rest.bodies import answer
-from tests.clock import LOOP_TURNS
+from tests.support.clock import LOOP_TURNS
 
 INSTANCE = "/consumers/g/instances/one"
 CALLERS = {b"operator": Caller("token", "::1", True), b"namesake": Caller("token", "::1"), b"other": Caller("other", "::1")}

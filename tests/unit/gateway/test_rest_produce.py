@@ -9,7 +9,7 @@ from gateway.rest.bodies import parse
 from gateway.rest.errors import RestError
 from gateway.rest.formats import Converter
 from gateway.rest.produce_v2 import _Body, _copyable, _encode
-from tests.examples import examples
+from tests.support.examples import examples
 
 VALUES = [
     "null",

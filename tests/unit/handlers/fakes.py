@@ -43,8 +43,8 @@ from broker.shares.service import ShareService
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.security.acls import Acl, AclFilter
-from tests.clock import ManualClock
-from tests.conditions import until
+from tests.support.clock import ManualClock
+from tests.support.conditions import until
 from wal.entry import GroupId, group_id
 
 

@@ -16,7 +16,7 @@ from chronik._kafka.protocol._generated.offset_commit import (
 )
 from chronik._kafka.protocol._generated.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
 from chronik._kafka.records.batch import prepared_batches, stamp
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.coordinator.support import subscription
 from tests.unit.handlers.fakes import Client, World, decode_answer
 

@@ -8,7 +8,7 @@ import threading
 from broker.network.request import NEVER_FLEXIBLE, Request, Route
 from broker.serving.codec_thread import INLINE_BYTES
 from broker.serving.turns import RankedLock
-from tests.clock import LOOP_TURNS
+from tests.support.clock import LOOP_TURNS
 from tests.unit.handlers.fakes import World
 
 KEY = 999

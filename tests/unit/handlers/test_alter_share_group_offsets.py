@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from broker.metadata.levels import RELEASE_0_7
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as messages
@@ -9,6 +11,8 @@ from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Re
 from chronik._kafka.sharing import Verdict
 from tests.unit.handlers.group_world import GroupWorld
 from tests.unit.shares.bench import Bench
+
+pytestmark = pytest.mark.area("jobs")
 
 _BODY = {"group_id": "g", "topics": [{"topic_name": "events", "partitions": [{"partition_index": 0}]}]}
 RIGHTS = [(_BODY, [(Operation.READ, Resource.GROUP), (Operation.READ, Resource.TOPIC)])]

@@ -11,6 +11,8 @@ from chronik._kafka.security.acls import Operation, Resource
 from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
 
+pytestmark = pytest.mark.area("jobs")
+
 RIGHTS = [({"group_id": "g", "topics": [{"topic_name": "events"}]}, [(Operation.DELETE, Resource.GROUP), (Operation.READ, Resource.TOPIC)])]
 
 

@@ -1,8 +1,12 @@
 """DescribeShareGroupOffsets (KIP-1226), and the lag in metrics."""
 
+import pytest
+
 from chronik._kafka.security.acls import Operation, Resource
 from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
+
+pytestmark = pytest.mark.area("jobs")
 
 _BODY = {"groups": [{"group_id": "g", "topics": [{"topic_name": "events", "partitions": [0]}]}]}
 RIGHTS = [(_BODY, [(Operation.DESCRIBE, Resource.GROUP), (Operation.DESCRIBE, Resource.TOPIC)])]

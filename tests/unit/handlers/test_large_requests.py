@@ -43,7 +43,7 @@ from chronik._kafka.protocol._generated import (
 )
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from chronik._kafka.protocol.errors import ProtocolError
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
 
 ListOffsets = list_offsets.ListOffsetsRequest

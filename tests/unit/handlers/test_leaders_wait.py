@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from broker.serving.leaders_wait import WAIT_MS_MAX, wait_for_leaders
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.handlers.fakes import FakeBroker
 
 

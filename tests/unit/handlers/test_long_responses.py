@@ -23,7 +23,7 @@ from chronik._kafka.protocol._generated import (
     sync_group,
 )
 from chronik._kafka.protocol.message import Message
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.handlers.fakes import Client, World, decode_answer
 from tests.unit.handlers.group_world import GroupWorld, joined_member
 

@@ -11,8 +11,8 @@ from broker.serving.mechanisms.oauthbearer import parse_message
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateRequest
 from chronik._kafka.security.credentials import OAUTHBEARER
-from tests.conditions import until
-from tests.issuer import LocalIssuer
+from tests.support.conditions import until
+from tests.support.issuer import LocalIssuer
 from tests.unit.handlers.logins import authenticate, handshake, works, world
 
 

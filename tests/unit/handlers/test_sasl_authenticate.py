@@ -20,7 +20,7 @@ from chronik._kafka.protocol._generated.describe_cluster import DescribeClusterR
 from chronik._kafka.protocol._generated.sasl_authenticate import SaslAuthenticateRequest
 from chronik._kafka.protocol._generated.sasl_handshake import SaslHandshakeRequest
 from chronik._kafka.security.credentials import PLAIN, SHA_256, SHA_512, new_credential
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.handlers.fakes import Client
 from tests.unit.handlers.logins import ANN, REQUIRED, authenticate, handshake, log_in, works, world
 

@@ -1,9 +1,13 @@
 """ShareAcknowledge (KIP-932, KIP-1222)."""
 
+import pytest
+
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.security.acls import Operation, Resource
 from chronik._kafka.sharing import Verdict
 from tests.unit.shares.bench import Bench
+
+pytestmark = pytest.mark.area("jobs")
 
 RIGHTS = [({"group_id": "g", "member_id": "m", "share_session_epoch": 1}, [(Operation.READ, Resource.GROUP)])]
 

@@ -12,6 +12,8 @@ from chronik._kafka.sharing import Verdict
 from tests.unit.handlers.group_world import EVENTS_ID
 from tests.unit.shares.bench import Bench, Member
 
+pytestmark = pytest.mark.area("jobs")
+
 _BODY = {"group_id": "g", "member_id": "m", "max_records": 1, "topics": [{"topic_id": EVENTS_ID, "partitions": [{"partition_index": 0}]}]}
 RIGHTS = [(_BODY, [(Operation.READ, Resource.GROUP), (Operation.READ, Resource.TOPIC)])]
 

@@ -1,11 +1,15 @@
 """ShareGroupDescribe (KIP-932)."""
 
+import pytest
+
 from broker.metadata.levels import GROUP_KINDS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.share_group_describe import ShareGroupDescribeRequest, ShareGroupDescribeResponse
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 from tests.unit.handlers.group_world import GroupWorld
+
+pytestmark = pytest.mark.area("jobs")
 
 RIGHTS = [({"group_ids": ["g"]}, [(Operation.DESCRIBE, Resource.GROUP)])]
 

@@ -2,12 +2,16 @@
 
 from dataclasses import replace
 
+import pytest
+
 from broker.coordinator.groups.share.group import share_of
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
 from chronik._kafka.security.acls import Operation, Resource
 from tests.unit.handlers.group_world import GroupWorld
 from tests.unit.shares.bench import Bench
+
+pytestmark = pytest.mark.area("jobs")
 
 JOIN = {"group_id": "g", "member_id": "m", "subscribed_topic_names": ["events"]}
 RIGHTS = [(JOIN, [(Operation.READ, Resource.GROUP), (Operation.DESCRIBE, Resource.TOPIC)])]

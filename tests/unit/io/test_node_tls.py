@@ -10,7 +10,7 @@ from broker.io.node_tls import NodeCertificates, PeerRules
 from broker.network.tls import Certificates
 from raft.transport.refusals import NO_NODE, explain
 from raft.transport.tls import channel_credentials, server_credentials
-from tests.certificates import expire, make_authority, make_certificate
+from tests.support.certificates import expire, make_authority, make_certificate
 
 
 def config_of(authority, name, trusted=None, **options):

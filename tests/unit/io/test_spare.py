@@ -1,4 +1,4 @@
-"""The spare memory and its guard, with the kernel's files as stand-ins. tests/integration/test_memory_limit.py has a real limit."""
+"""The spare memory and its guard, with the kernel's files as stand-ins. tests/integration/broker/node/test_memory_limit.py has a real limit."""
 
 import subprocess
 import sys
@@ -9,7 +9,7 @@ import pytest
 from broker.io.guard import Guard
 from broker.io.machine import BUDGET_BYTES_MIN, MIB, NODE_BYTES_MIN, shared_budget_bytes
 from broker.io.spare import PORTION_BYTES_MIN, RESERVE_BYTES_MAX, Memory
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 GIB = 1024 * MIB
 

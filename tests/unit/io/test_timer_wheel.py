@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from broker.io.timer_wheel import TimerWheel
 from broker.network.stats import LATENCY_BUCKETS, ApiStats
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 
 TICK_MS = 10
 

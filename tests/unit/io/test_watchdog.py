@@ -14,8 +14,8 @@ from broker.io.clock import LoopClock
 from broker.io.watchdog import IDLE_TICK_MS, PAUSE_MS, STARVED_MS, TICK_MS, LoopWatchdog
 from broker.network.dispatcher import BUSY_NS
 from broker.network.request import Request
-from tests.clock import ManualClock
-from tests.conditions import until
+from tests.support.clock import ManualClock
+from tests.support.conditions import until
 from tests.unit.network.server import METADATA, Server
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.planning.balance import Place, plan_balance
-from tests.examples import examples
+from tests.support.examples import examples
 from wal.entry import group_id
 
 ReplicasOf = dict[Place, tuple[int, ...]]

@@ -13,7 +13,7 @@ from broker.metadata.operations.controller import TIMEOUT_MS_MAX, Controller, Su
 from broker.metadata.operations.operations import ConfigOp, NewTopic, RegisterBroker
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import replica_of
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.metadata.support import MAX_BYTES, Replica, brokers
 from wal.entry import Entry, EntryKind
 

@@ -14,7 +14,7 @@ from broker.metadata.operations.draft import ControllerPolicy, Draft
 from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey
 from broker.metadata.operations.trash import RestoreTopic
 from broker.metadata.records import BrokerRegistered, decode_records, encode_records
-from tests.examples import examples
+from tests.support.examples import examples
 
 
 def begin(level, leader_epoch):

@@ -31,9 +31,9 @@ from broker.metadata.operations.operations import RegisterBroker, StartTask
 from chronik._base.errors import DataDirectoryError
 from chronik._kafka.errors import ErrorCode
 from raft.core.replica_id import replica_of
-from tests.clock import ManualClock
-from tests.examples import examples
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.clock import ManualClock
+from tests.support.examples import examples
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.metadata.support import Replica
 from wal.entry import META_GROUP
 from wal.filesystem import RealFileSystem, write_durably

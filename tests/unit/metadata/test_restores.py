@@ -28,6 +28,8 @@ from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 
+pytestmark = pytest.mark.area("backup")
+
 
 def built(records):
     builder = ImageBuilder(MetadataImage())

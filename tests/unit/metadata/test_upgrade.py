@@ -8,8 +8,10 @@ from broker.metadata.levels import AUTOMATIC_MAX, FEATURE_LEVEL, is_finalized
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.operations.operations import CreateCluster, RegisterBroker, UseLevel
 from broker.metadata.operations.upgrade import FinalizeUpgrade
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.metadata.support import leading
+
+pytestmark = pytest.mark.area("upgrades")
 
 NODES = frozenset({1, 2, 3})
 

@@ -34,6 +34,8 @@ from chronik._kafka.security.logging_in import Login, bearer_message
 from cli.records import _metadata
 from tests.unit.metadata.support import brokers, image_of, topic_id
 
+pytestmark = pytest.mark.area("jobs")
+
 ACCESS = SourceAccess(mechanism="PLAIN", user="ann", password="s3cret")
 CREATE = CreateMirror(Mirror("old", ("kafka1:9092",), access=ACCESS, acls=True))
 LOGIN = "security.protocol=sasl_plaintext\nsasl.mechanism=PLAIN\n"

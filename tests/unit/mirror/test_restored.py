@@ -8,9 +8,11 @@ import pytest
 from broker.metadata.mirrors import TopicOrigin
 from broker.partition.copy_state import NOT_COPIED, PROMOTED, SEALED, CopyState
 from broker.partition.state import encode_command
-from tests.backups import World
-from tests.restored import restored
+from tests.support.backups import World
+from tests.support.restored import restored
 from wal.entry import EntryKind
+
+pytestmark = pytest.mark.area("backup")
 
 COPY = CopyState(epoch=7, complete_ms=1)
 

@@ -2,14 +2,18 @@
 
 from random import Random
 
+import pytest
+
 from broker.metadata.mirrors import Cursor
 from broker.mirror.translating import Passage, Stretch, add_stretch, translated
 from broker.partition.positions import checked
 from broker.partition.run_table import RunTable
 from broker.partition.runs import Run
 from broker.partition.shares import LetterEvent, LetterEventKind, Progress
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.test_positions import END, jobs_of, random_position
+
+pytestmark = pytest.mark.area("jobs")
 
 
 def attempt(random, promoted_end, before, places):

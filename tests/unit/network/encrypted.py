@@ -14,7 +14,7 @@ from broker.network.dispatcher import Dispatcher
 from broker.network.listener import KafkaListener
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
-from tests.certificates import make_authority, make_certificate
+from tests.support.certificates import make_authority, make_certificate
 
 
 async def started(folder: Path) -> tuple[Path, KafkaListener]:

@@ -10,7 +10,7 @@ from broker.network.listener import KafkaListener
 from broker.network.pressure import Pressure
 from broker.network.request import NEVER_FLEXIBLE, Request, Route
 from broker.network.stats import NetworkStats
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.handlers.fakes import Client
 
 PRODUCE, FETCH, METADATA = 0, 1, 3

@@ -13,12 +13,12 @@ import pytest
 if sys.platform != "linux":
     pytest.skip("workers need Linux", allow_module_level=True)
 
-from benchmarks.ports import free_ports
 from broker.config import LEAST_CONNECTIONS, ROUND_ROBIN, WorkersConfig
 from broker.network import balancing
 from broker.network.balancing import CROWD, Balancer
 from broker.network.shared_socket import SharedSocket
-from tests.conditions import WAIT_S
+from tests.support.conditions import WAIT_S
+from tools.harness.ports import free_ports
 
 
 class Worker:

@@ -8,8 +8,8 @@ import pytest
 from admin_api import tls as admin_tls
 from broker.network import handshake_queue
 from broker.network.handshake_queue import HandshakeQueue
-from tests.conditions import until
-from tests.examples import examples
+from tests.support.conditions import until
+from tests.support.examples import examples
 
 WAITING_MAX, ANSWERED_MAX = 6, 3
 

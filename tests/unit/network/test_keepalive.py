@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from broker.network import keepalive
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.network.test_listener import node  # noqa: F401
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells which packets are unanswered")

@@ -12,7 +12,7 @@ import uvloop
 
 from broker.network.leftover import LeftoverTransport
 from broker.network.request import NEVER_FLEXIBLE, Route
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.network.encrypted import started
 from wal.system import tls_context
 

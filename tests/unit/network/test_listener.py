@@ -20,7 +20,7 @@ from broker.node.apis import register_all
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataResponse
 from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.handlers.fakes import FakeBroker, batch, decode_answer
 
 

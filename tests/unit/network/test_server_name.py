@@ -8,7 +8,7 @@ import ssl
 import pytest
 
 from broker.network.server_name import server_name
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.network.encrypted import first_message, started
 
 

@@ -16,7 +16,7 @@ import pytest
 from broker.io.clock import LoopClock
 from broker.io.watchdog import LoopWatchdog
 from broker.network import handshake_queue, tls
-from tests.conditions import WAIT_S, until
+from tests.support.conditions import WAIT_S, until
 from tests.unit.network.encrypted import first_message, started
 from wal.system import tls_context
 

@@ -11,7 +11,7 @@ from broker.network import blocked_by
 from broker.network.outbox import PIECE_BYTES, Outbox
 from broker.network.request import NEVER_FLEXIBLE, Route
 from broker.network.stats import NetworkStats
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.network.encrypted import started
 from wal.system import tls_context
 

@@ -15,7 +15,7 @@ from broker.serving.permissions import OPEN
 from broker.serving.summary import HIDDEN, MORE, VALUES_MAX, summary
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol.api_keys import APIS, ApiKey
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 API = SERVED_APIS[ApiKey.UNREGISTER_BROKER]
 REQUEST = Fake(connection=Fake(session=Fake(user="ann", source="cluster"), peer="10.0.0.7:5"), client_id='a\n"\x1b', route=Fake(name="Change"))

@@ -8,7 +8,7 @@ from broker.config import KeyStores, ListenerConfig, NetworkConfig, TlsConfig, s
 from broker.io.clock import wall_time_ms
 from broker.node.health.certificate_watch import CertificateWatch
 from cli.certificates import folder
-from tests.certificates import expire, make_authority, make_certificate, make_pkcs12
+from tests.support.certificates import expire, make_authority, make_certificate, make_pkcs12
 
 
 def watching(directory, tls):

@@ -7,7 +7,7 @@ import pytest
 
 from broker.config import WORKER_STRIDE
 from broker.io.cluster_time import ROUND_TRIP_MS_MAX, TOLERANCE_MS, UNKNOWN, VALID_MS, ClusterTime
-from tests.examples import examples
+from tests.support.examples import examples
 
 DAY_MS = 86_400_000
 TRUE_MS = 1_800_000_000_000

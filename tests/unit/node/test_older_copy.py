@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from broker.metadata.operations.operations import RegisterBroker
 from broker.node.older_copy import Remembered
 from chronik._kafka.errors import ErrorCode
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.metadata.clusters import cluster
 from tests.unit.wal.helpers import add, checkpoint, flush, new_store, open_store, write
 

@@ -13,7 +13,7 @@ import pytest
 from broker.config import HealthCheckConfig
 from broker.node.health.own_check import OwnCheck
 from cli.config import ConfigError, load
-from tests.processes import wait_until
+from tests.support.processes import wait_until
 
 needs_sh = pytest.mark.skipif(sys.platform == "win32", reason="the commands are those of sh")
 

@@ -13,7 +13,7 @@ from broker.metadata.image import MetadataImage
 from broker.node.parts.ports import CLOSED, Ports
 from broker.settings.live import ALL_BROKERS, LiveSettings, static_settings
 from broker.settings.published import publish
-from tests.examples import examples
+from tests.support.examples import examples
 from wal.troubles import Troubles
 
 LOGINS = {"kafka": {"sasl.enabled.mechanisms": "SCRAM-SHA-512"}}

@@ -21,9 +21,11 @@ from broker.node.administration.room import MARGIN_BYTES_MAX, PATIENCE_MS, Room,
 from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
 from broker.remote.spans import Span
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.metadata.clusters import cluster
 from wal.entry import group_id
+
+pytestmark = pytest.mark.area("backup")
 
 MIB = 1 << 20
 NEEDED_BYTES = 96 * MIB

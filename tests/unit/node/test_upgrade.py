@@ -8,6 +8,8 @@ from broker.metadata.levels import AUTOMATIC_MAX, FEATURE_LEVEL, RELEASES
 from broker.node.administration import upgrade
 from cli.ctl.upgrade import summary
 
+pytestmark = pytest.mark.area("upgrades")
+
 LAST = RELEASES[FEATURE_LEVEL]
 NEXT = "0.100.0"
 

@@ -16,7 +16,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from raft.api import Proposal, ReplicaStatus
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from wal.api import AppliedState, SegmentSummary
 from wal.entry import Entry, EntryKind, GroupId, group_id
 

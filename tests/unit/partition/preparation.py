@@ -3,7 +3,7 @@
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
 from broker.partition.preparing import Preparation
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 
 
 def prepared(records: memoryview, codec: int, max_bytes: int) -> memoryview:

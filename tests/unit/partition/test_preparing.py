@@ -15,7 +15,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records import expansion
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.partition.fakes import Replica, batch
 
 NOW = 1_700_000_000_000

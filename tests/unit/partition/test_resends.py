@@ -11,7 +11,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.resends import Resends
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.batch import MAX_SEQUENCE
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.partition.fakes import Replica, idempotent
 
 HOUR_MS = 3_600_000

@@ -8,8 +8,8 @@ from broker.partition.disk_reads import RUNNING_MAX, SHARERS_MAX
 from broker.partition.read_cache import ENTRY_OVERHEAD_BYTES, IDLE_MS, RESTING_BYTES, ReadCache
 from chronik._base.errors import DamageError
 from chronik._kafka.errors import ErrorCode
-from tests.clock import ManualClock
-from tests.examples import examples
+from tests.support.clock import ManualClock
+from tests.support.examples import examples
 from tests.unit.partition.fakes import FakeLog, Replica, batch
 from wal.entry import Entry, EntryKind
 

@@ -12,7 +12,9 @@ from chronik._kafka.records.batch import ATTRIBUTES_POSITION, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch, seal
 from chronik._kafka.records.control import Marker, marker_batch
 from chronik._kafka.records.reader import Record
-from tests.restored import committed_of
+from tests.support.restored import committed_of
+
+pytestmark = [pytest.mark.area("jobs", "backup"), pytest.mark.medium]
 
 MIB = 1 << 20
 

@@ -18,11 +18,13 @@ from chronik._kafka.records.compression import Codec, compress
 from chronik._kafka.records.control import Marker
 from chronik._kafka.records.reader import Record, read_batches
 from raft.api import Proposal
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.partition.fakes import Replica
 from tests.unit.replicas.retention_world import HOUR, INTERVAL_MS, World
 from wal.api import AppliedState
 from wal.entry import EntryKind
+
+pytestmark = pytest.mark.medium
 
 NOW = 1_700_000_000_000
 OLD = NOW - 1_000 * HOUR

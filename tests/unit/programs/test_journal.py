@@ -1,4 +1,4 @@
-"""The checks in tests/integration/programs/journal.py accept correct histories and report wrong ones."""
+"""The checks in tests/integration/support/programs/journal.py accept correct histories and report wrong ones."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.integration.programs.journal import Journal, Row, check_exactly_once
+from tests.integration.support.programs.journal import Journal, Row, check_exactly_once
 
 
 def rows(partition: int, *offsets: int) -> list[Row]:

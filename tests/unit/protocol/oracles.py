@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from chronik._kafka.protocol.api_table import SERVED
-from tests.examples import some
+from tests.support.examples import some
 from tools.codec.catalogue import GENERATED, Pair, generate, load
 from tools.codec.schema import EMPTY_STRUCT, Field, MessageSchema, StructLayout, layout_of
 

@@ -13,6 +13,8 @@ from chronik._kafka.protocol.api_keys import APIS
 from chronik._kafka.protocol.errors import ProtocolError
 from chronik._kafka.protocol.headers import decode_request_header
 
+pytestmark = pytest.mark.medium
+
 int32 = st.integers(-(2**31), 2**31 - 1)
 known = st.sampled_from(sorted(APIS)).flatmap(lambda key: st.tuples(st.just(key), st.integers(0, APIS[key].last_version)))
 

@@ -17,8 +17,8 @@ from raft.driver import Driver, DriverSettings, World
 from raft.group import RaftGroup
 from raft.peer import Timing
 from raft.wire import Batch, NodeIdentity, decode_batch, encode_batch
-from tests.clock import ManualClock
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.clock import ManualClock
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.raft.core.cluster import show
 from tests.unit.wal.helpers import SMALL
 from wal.api import AppliedState

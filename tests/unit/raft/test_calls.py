@@ -9,7 +9,7 @@ import pytest
 from raft.api import Lane
 from raft.calls import OPEN_BYTES_MAX, OVERHEAD_BYTES, RESPONSES_MAX, TIMEOUT_MS
 from raft.wire import Batch, Call, NodeIdentity, encode_batch
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.raft.stage import CLUSTER, TIMING, Stage
 
 

@@ -14,6 +14,8 @@ from raft.wire import Batch, NodeIdentity, encode_batch
 from tests.unit.raft.stage import CLUSTER, GROUP, Stage
 from wal.settings import WalSettings
 
+pytestmark = pytest.mark.medium
+
 
 def leader(round_trip_ms):
     stage = Stage(wal=WalSettings())

@@ -17,7 +17,7 @@ from raft.core.membership import encode, simple, superseded
 from raft.core.message import Message, MessageType
 from raft.group import RaftGroup
 from raft.peer import NEVER, Peer, Timing
-from tests.memory_log import MemoryLog
+from tests.support.memory_log import MemoryLog
 from tests.unit.raft.stage import Stage
 from wal.entry import Entry, group_id
 

@@ -20,6 +20,8 @@ from tests.unit.wal.helpers import SMALL
 from wal.entry import META_GROUP
 from wal.logs.store import WalStore
 
+pytestmark = pytest.mark.medium
+
 STEP = 2
 
 

@@ -11,8 +11,8 @@ from raft.api import Lane
 from raft.core.core import Role
 from raft.promises import PROMISE_MS_MAX, PromiseFile, Promises
 from raft.slack import Slack
-from tests.examples import examples
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.examples import examples
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.raft.stage import Stage, follow
 from wal.filesystem import read_file, write_durably
 

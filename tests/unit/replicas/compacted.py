@@ -15,8 +15,8 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import markers_of
 from chronik._kafka.records.reader import Record, max_timestamp, read_batches
 from raft.api import Proposal, ReplicaStatus
-from tests.clock import ManualClock
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.clock import ManualClock
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.partition.fakes import TOPIC_ID, FakeGroup, Replica
 from tests.unit.wal.helpers import SMALL, settle
 from wal.entry import Entry, EntryKind, GroupId, group_id

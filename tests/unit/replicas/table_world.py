@@ -15,7 +15,7 @@ from broker.metadata.records import (
 from broker.partition.config import TopicConfig
 from broker.replicas.table import Replicas
 from raft.core.membership import decode
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from tests.unit.metadata.support import topic_id
 from wal.entry import GroupId, group_id
 

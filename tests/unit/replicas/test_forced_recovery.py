@@ -24,7 +24,7 @@ from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD, Sur
 from raft.core.cluster_id import next_recovery
 from raft.core.membership import Membership, decode, encode, simple
 from raft.core.replica_id import replica_of
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.metadata.support import brokers, image_of
 from tests.unit.wal.helpers import SMALL
 from wal.api import GroupLog

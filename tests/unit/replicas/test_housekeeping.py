@@ -12,7 +12,7 @@ from broker.replicas.housekeeping import INTERVAL_MS, RETRY_MS, STARVED_MS, Hous
 from broker.replicas.lag_log import LAG_WARNING_ENTRIES, LagTimes, LagWarnings
 from chronik._base.errors import InvariantError
 from raft.core.core import Role
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 
 
 class Jobs:

@@ -12,7 +12,7 @@ import pytest
 from broker.metadata.planning.reconciler import REBALANCE_AFTER_MS, ChangeMembers, TransferLeader
 from broker.metadata.records import PartitionSpec, TopicCreated
 from broker.replicas.leadership import ELECTIONS_FIRST_MS, TRANSFERS_AT_ONCE, Leadership, transfer_all
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.metadata.support import brokers, image_of, topic_id
 from wal.entry import META_GROUP, group_id
 

@@ -11,7 +11,7 @@ from chronik._formats.json_records import from_json
 from chronik._kafka.records.batch import CONTROL_BIT, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.wal.helpers import add, flush, new_store
 from wal.entry import Entry, EntryKind, GroupId
 from wal.filesystem import read_file

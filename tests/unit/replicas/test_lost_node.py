@@ -9,7 +9,7 @@ from crc32c import crc32c
 from broker.metadata.records import BrokerUnregistered, decode_records
 from broker.replicas.lost_node import remove_lost_node
 from raft.core.membership import Membership, decode, encode, simple
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL
 from wal.entry import META_GROUP, META_TOPIC, Entry, EntryKind, group_id
 from wal.logs.store import WalStore

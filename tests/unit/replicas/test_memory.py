@@ -11,7 +11,7 @@ from broker.memory import OTHER, MemoryBudget
 from broker.network.pressure import Pressure
 from broker.partition.read_cache import ReadCache
 from broker.replicas.memory import INTERVAL_MS, LOG, PENDING_LIMIT_BYTES, READ_CACHE, CacheShrinker, MemoryWatch
-from tests.clock import ManualClock
+from tests.support.clock import ManualClock
 from wal.entry import Entry, EntryKind, GroupId
 from wal.logs.log_cache import LogCache
 

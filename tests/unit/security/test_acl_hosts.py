@@ -8,7 +8,7 @@ import pytest
 from broker.security.acl_hosts import can_match, host_key
 from broker.security.acls import Rights, Rules
 from chronik._kafka.security.acls import Operation, Permission, Resource
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.metadata.acls import acl
 from tests.unit.security.support import by_resource
 

@@ -14,8 +14,8 @@ from broker.io.bearer_tokens import BearerVerifier
 from broker.security.bearer import LIFETIME_MS_MAX, check_token, parse_keys
 from broker.security.mechanism import LoginError, LoginUnavailableError
 from broker.settings.issuers import issuer_of
-from tests.certificates import make_authority, make_certificate, make_pkcs12
-from tests.issuer import FLAWS, LocalIssuer
+from tests.support.certificates import make_authority, make_certificate, make_pkcs12
+from tests.support.issuer import FLAWS, LocalIssuer
 from wal.troubles import Troubles
 
 

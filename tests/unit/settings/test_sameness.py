@@ -14,7 +14,7 @@ from broker.settings.live import ALL_BROKERS, LiveSettings, static_settings
 from broker.settings.published import DEFAULTS, HIDDEN, publish
 from broker.settings.sameness import BACKUP_INTERVAL, BACKUP_KEEP, KEEPING, LISTENER_SECURITY, OWN, SAME
 from cli.config.keys import KEYS
-from tests.examples import examples
+from tests.support.examples import examples
 
 HOUR_MS = 3_600_000
 

@@ -12,7 +12,7 @@ from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorR
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches
-from tests.simulation.queues.wire import Wire, acknowledge_request, acquired, fetch_request, group_settings
+from tests.simulation.jobs.wire import Wire, acknowledge_request, acquired, fetch_request, group_settings
 from tests.simulation.whole.cluster import WholeCluster
 
 BROKER = {"offsets.topic.num.partitions": "1", "log.cleaner.backoff.ms": "500"}

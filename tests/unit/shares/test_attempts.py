@@ -7,7 +7,7 @@ import pytest
 from broker.node.parts.consumer_lag import Waiting
 from chronik._kafka.sharing import Ending, Verdict
 from cli.ctl.lag import waiting_lines
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_order import OFF, ON, get, send
 from tests.unit.shares.test_prefetching import LIMIT, Worker, queue

@@ -20,8 +20,8 @@ from chronik._kafka.protocol._generated.delete_groups import DeleteGroupsRequest
 from chronik._kafka.protocol._generated.list_groups import ListGroupsRequest
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
-from tests.simulation.queues.wire import Wire, acquired, fetch_request, group_settings
+from tests.simulation.jobs.wire import Wire, acquired, fetch_request, group_settings
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_letters import state, with_letters
 

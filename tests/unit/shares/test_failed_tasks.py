@@ -14,7 +14,7 @@ from chronik._jobs.queries import LABEL_CHARACTERS, exception_of, is_named, lett
 from chronik._jobs.settings import KEEPS_FAILED, KEY_ORDER
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_notes import LETTERS
 from tests.unit.shares.test_touching import answers

@@ -14,8 +14,8 @@ from chronik._kafka.client.sharing.holdings import Job, TopicIdPartition
 from chronik._kafka.client.sharing.task_names import TaskNames
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
-from tests.simulation.queues.wire import acknowledge_request
+from tests.simulation.jobs.wire import acknowledge_request
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_failure_counts import DAY_MS, run_task
 

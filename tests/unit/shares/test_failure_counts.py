@@ -14,7 +14,7 @@ from broker.shares.state.ledger import Ledger
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.protocol._generated.delete_groups import DeleteGroupsRequest
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench, Member
 from tests.unit.shares.test_failed_tasks import failed
 

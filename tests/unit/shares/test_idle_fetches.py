@@ -7,7 +7,7 @@ from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.client.sharing.channels import PROBE_S
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest
 from chronik._kafka.sharing import PREFETCH
-from tests.simulation.queues.wire import Wire, acknowledge_request, acquired
+from tests.simulation.jobs.wire import Wire, acknowledge_request, acquired
 from tests.unit.shares.bench import Bench
 
 WAIT_MS = 500

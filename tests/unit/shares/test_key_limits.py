@@ -14,11 +14,13 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record, read_batches
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
-from tests.simulation.queues.wire import group_settings
+from tests.simulation.jobs.wire import group_settings
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_order import ACCEPT, BACKOFF, ON, REJECT, RELEASE, get, hold_commits, resume_commits, send
 from tests.unit.shares.test_touching import touch
+
+pytestmark = pytest.mark.medium
 
 TWO = {KEY_CONCURRENCY: "2"}
 LATEST = {KEY_LATEST: "true"}

@@ -17,7 +17,7 @@ from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from chronik._kafka.sharing import Verdict
-from tests.simulation.queues.wire import jobs_answer, jobs_request, touch_request
+from tests.simulation.jobs.wire import jobs_answer, jobs_request, touch_request
 from tests.unit.shares.bench import Bench
 from wal.logs.store import WalStore
 

@@ -13,7 +13,7 @@ from broker.shares.state.acknowledgements import Acknowledgement
 from broker.shares.state.ledger import Ledger
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 
 

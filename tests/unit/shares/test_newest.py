@@ -10,7 +10,7 @@ from chronik._jobs.limits import KEY_LATEST
 from chronik._jobs.newest import REMEMBERED_RECORDS, NewestValues
 from chronik._jobs.record_ids import ID_HEADER
 from chronik._kafka.records.reader import Record
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_letters import append
 from tests.unit.shares.test_order import ACCEPT, get

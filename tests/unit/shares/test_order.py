@@ -17,7 +17,7 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.compression import CompressionError
 from chronik._kafka.records.reader import Record, read_batches
 from chronik._kafka.sharing import RECLAIM_MS, Verdict
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench, Member
 from tests.unit.shares.test_prefetching import Worker
 

@@ -17,8 +17,8 @@ from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
-from tests.simulation.queues.wire import jobs_answer, jobs_request
+from tests.simulation.jobs.wire import jobs_answer, jobs_request
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 
 END = 40

@@ -10,7 +10,7 @@ from broker.shares.state.ledger import RUNS_PER_STEP
 from chronik._jobs.delays import DELIVER_AT
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import PREFETCH, RECLAIM_MS, Verdict
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench, Member
 
 LIMIT = 4

@@ -6,7 +6,7 @@ from broker.shares.delivery.table import QueueTable
 from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.delete_topics import DeleteTopicsRequest, DeleteTopicState
-from tests.simulation.queues.wire import acquired
+from tests.simulation.jobs.wire import acquired
 from tests.unit.shares.bench import Bench
 
 ALL = tuple(range(8))

@@ -16,8 +16,8 @@ from chronik._jobs.limits import DECLARED, KEY_CONCURRENCY, KEY_LATEST, RATE, En
 from chronik._kafka.errors import KafkaError
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
-from tests.examples import examples
-from tests.simulation.queues.wire import Wire, acquired, fetch_request
+from tests.simulation.jobs.wire import Wire, acquired, fetch_request
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_key_limits import reasons
 from tests.unit.shares.test_order import ACCEPT, get, send

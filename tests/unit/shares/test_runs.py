@@ -11,7 +11,7 @@ from broker.partition.runs import NEVER, Run
 from broker.partition.shares import PREFIX, ShareLog, decode_share_command
 from chronik._base.errors import DamageError
 from chronik._kafka.sharing import FAILURES_MAX
-from tests.examples import examples
+from tests.support.examples import examples
 
 
 @pytest.mark.parametrize("seed", range(examples(3)))

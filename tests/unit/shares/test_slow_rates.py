@@ -9,7 +9,7 @@ from broker.io.cluster_time import UNKNOWN, ClusterTime
 from broker.metadata.levels import RELEASE_0_7
 from broker.node import joining
 from chronik._jobs.limits import RATE
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_rates import Eager
 

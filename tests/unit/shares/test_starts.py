@@ -10,7 +10,7 @@ from broker.shares.state.attempts import ORPHAN_MS, UNTIMED_MS
 from chronik._jobs.dead_letters import origin_of, reason_of
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_attempts import AFTER_AN_ELECTION, Handler
 from tests.unit.shares.test_notes import LETTERS

@@ -10,13 +10,15 @@ from chronik._jobs.queries import LetterAction
 from chronik._jobs.settings import UNREAD_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.sharing import Verdict
-from tests.restored import payloads_of
-from tests.simulation.queues.wire import group_settings
+from tests.simulation.jobs.wire import group_settings
 from tests.simulation.workload import decode_values
+from tests.support.restored import payloads_of
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_delays import until
 from tests.unit.shares.test_letters import close, with_letters
 from tests.unit.shares.test_touching import counted, listed
+
+pytestmark = pytest.mark.area("backup")
 
 HOLD = {"share.retention.hold.enable": "true"}
 BY_TIME = {"retention.ms": "3000"}

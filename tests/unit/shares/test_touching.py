@@ -10,11 +10,13 @@ from chronik._jobs.queries import END, FAILURE_HEADER, JobState, Soonest
 from chronik._jobs.settings import PAUSED_TOPICS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.sharing import Verdict
-from tests.examples import examples
-from tests.simulation.queues.wire import jobs_answer, jobs_request, touch_request
+from tests.simulation.jobs.wire import jobs_answer, jobs_request, touch_request
+from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
 from tests.unit.shares.test_order import ON, get, send
 from tests.unit.shares.test_prefetching import Worker
+
+pytestmark = pytest.mark.medium
 
 DAY_MS = 86_400_000
 TRACEBACK = "KeyError: 'card'\n\nTraceback (most recent call last): …"

@@ -19,6 +19,8 @@ from chronik._kafka.sharing import Verdict
 from cli.ctl.lag import QUEUE_REASONS, waiting_lines
 from tests.unit.shares.bench import Bench, Member
 
+pytestmark = pytest.mark.medium
+
 HOLD = {"share.retention.hold.enable": "true"}
 SHORT = {"retention.ms": "1000", "segment.ms": "1000"}
 OFTEN = {"log.retention.check.interval.ms": "500"}

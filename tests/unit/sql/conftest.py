@@ -1,6 +1,6 @@
 import pytest
 
-from tests.memory_source import MemorySource
+from tests.support.memory_source import MemorySource
 from tests.unit.sql.loader import Loader
 from tests.unit.sql.scene import Scene
 

@@ -12,7 +12,7 @@ from chronik._sql.loading.files import Files
 from chronik._sql.loading.inputs import input_of
 from chronik._sql.loading.queries import Query
 from chronik._sql.loading.surprises import changed_names, special_columns
-from tests.memory_source import MemorySource
+from tests.support.memory_source import MemorySource
 
 exact = msgspec.json.Decoder(float_hook=Decimal).decode
 

@@ -7,7 +7,7 @@ from chronik._sql.export.delta import Lake
 from chronik._sql.export.rounds import Export
 from chronik._sql.hints import parse_hints
 from chronik._sql.link import Link
-from tests.memory_source import MemorySource
+from tests.support.memory_source import MemorySource
 
 
 class KilledError(BaseException):

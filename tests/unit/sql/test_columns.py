@@ -8,6 +8,8 @@ import pytest
 from chronik._kafka.records.reader import Record
 from chronik._sql.errors import SqlError
 
+pytestmark = pytest.mark.medium
+
 
 def types_of(source, topic="t", **window):
     return dict(source.engine(**window).columns(topic))

@@ -10,6 +10,8 @@ import pytest
 from cli.ctl.exits import Exit
 from cli.ctl.sql_running import run_statements
 
+pytestmark = pytest.mark.area("commands")
+
 
 @pytest.fixture
 def run(source, capsys):

@@ -18,8 +18,10 @@ from chronik._sql.errors import GapError, SqlError
 from chronik._sql.export import files, rounds
 from chronik._sql.export.files import merge_target
 from chronik._sql.position import Position
-from tests.delta_reader import live_files, read_rows
+from tests.support.delta_reader import live_files, read_rows
 from tests.unit.sql.scene import KilledError, Scene
+
+pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("seed", range(4))

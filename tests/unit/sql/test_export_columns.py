@@ -10,8 +10,10 @@ from obstore.store import LocalStore
 
 from chronik._sql.errors import SqlError
 from chronik._sql.export import converter, files, rounds
-from tests.delta_reader import live_files
+from tests.support.delta_reader import live_files
 from tests.unit.sql.scene import Scene
+
+pytestmark = pytest.mark.medium
 
 DAY_MS = 86_400_000
 TYPES = [("chronik.types", b"amount=decimal,at=timestamp,day=date,clock=time,id=uuid")]

@@ -14,9 +14,11 @@ from obstore.store import LocalStore
 from chronik._kafka.records.reader import Record
 from chronik._sql.errors import GapError, SqlError
 from chronik._sql.export import delta, files, rounds, spool
-from tests.delta_reader import live_files, read_rows
-from tests.examples import examples
+from tests.support.delta_reader import live_files, read_rows
+from tests.support.examples import examples
 from tests.unit.sql.scene import KilledError
+
+pytestmark = pytest.mark.medium
 
 DAY_MS = 86_400_000
 

@@ -31,7 +31,9 @@ from chronik._sql.loading.inputs import input_of, of_relation
 from chronik._sql.loading.json_text import json_texts
 from chronik._sql.loading.packing import BYTES, PARTS, encode_headers, pack, partitions_of
 from chronik._sql.loading.subjects import find_subject
-from tests.memory_source import MemorySource
+from tests.support.memory_source import MemorySource
+
+pytestmark = pytest.mark.medium
 
 exact = msgspec.json.Decoder(float_hook=Decimal).decode
 

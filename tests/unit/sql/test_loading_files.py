@@ -15,8 +15,10 @@ import pytest
 
 from chronik._sql.errors import SqlError
 from chronik._sql.loading import csv_rows
-from tests.examples import examples
-from tests.random_tables import answer, check_stored, random_table
+from tests.support.examples import examples
+from tests.support.random_tables import answer, check_stored, random_table
+
+pytestmark = pytest.mark.medium
 
 
 def parquet(path, columns, **options):

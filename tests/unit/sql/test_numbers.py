@@ -14,9 +14,9 @@ from chronik._sql import api
 from chronik._sql.numbers.fitting import Fitting
 from chronik._sql.numbers.plans import Planner
 from chronik._sql.window import Window
-from tests.examples import examples
-from tests.memory_source import MemorySource
-from tests.random_queries import in_order, random_query
+from tests.support.examples import examples
+from tests.support.memory_source import MemorySource
+from tests.support.random_queries import in_order, random_query
 
 TYPED = [("chronik.types", b"price=decimal")]
 THIRD = Decimal(1) / 3

@@ -1,4 +1,4 @@
-"""Columns from Avro, Protobuf and JSON Schema. tests/property/test_sql.py compares random data with the registry's codec."""
+"""Columns from Avro, Protobuf and JSON Schema. tests/property/sql/test_sql.py compares random data with the registry's codec."""
 
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
@@ -8,6 +8,8 @@ import pytest
 
 from chronik._sql.errors import SqlError
 from gateway.registry.schema import guid_of
+
+pytestmark = pytest.mark.medium
 
 
 def record(name="R", **fields):

@@ -17,6 +17,8 @@ from chronik._sql.errors import SqlError, SqlWarning
 from chronik._sql.window import Window
 from tests.unit.sql.test_schemas import record
 
+pytestmark = pytest.mark.medium
+
 JOIN = "select c.country, sum(o.total) from orders o join {} c on c._key = o.customer group by 1 order by 1"
 
 

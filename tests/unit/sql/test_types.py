@@ -20,7 +20,9 @@ from chronik._sql.arrays import convert
 from chronik._sql.errors import SqlError
 from chronik._sql.types import JSON
 from chronik._topics.values import Values
-from tests.examples import examples
+from tests.support.examples import examples
+
+pytestmark = pytest.mark.area("jobs")
 
 ID = UUID("22e64532-39f9-498b-9e29-7dc189d6750d")
 MOMENT = datetime(2026, 3, 1, 9, 30, tzinfo=UTC)

@@ -7,7 +7,7 @@ import pytest
 from chronik._sql.errors import SqlWarning
 from chronik._sql.pitfalls import WHOLE_ROWS
 from chronik._sql.relation import as_result
-from tests.memory_source import MemorySource
+from tests.support.memory_source import MemorySource
 
 TEA = {"id": 1, "item": "tea", "tags": ["a"]}
 JAM = {"id": 2, "item": "jam", "tags": ["b"]}

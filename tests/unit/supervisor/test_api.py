@@ -13,7 +13,7 @@ from admin_api.local_token import LocalToken
 from admin_api.workers import worker_routes
 from broker.config import AdminConfig, WorkersConfig
 from supervisor.api import create_app, merge_metrics
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.supervisor.stand_in import StandIns
 
 ONE = """\

@@ -16,7 +16,7 @@ from broker.config import WorkersConfig
 from supervisor.cluster import ChangeError
 from supervisor.memory import MemoryGuard
 from supervisor.supervisor import Supervisor
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.supervisor.stand_in import StandIns
 
 QUICK = WorkersConfig(restart_delay_ms=0, max_crashes=2)

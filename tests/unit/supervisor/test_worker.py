@@ -17,7 +17,7 @@ from cli.exits import Exit
 from supervisor.events import Events
 from supervisor.process import WorkerPlan
 from supervisor.worker import Worker
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.supervisor.stand_in import EXITS, StandIns
 
 HOUR_S = 3600

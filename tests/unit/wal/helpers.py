@@ -6,7 +6,7 @@ from random import Random
 
 from crc32c import crc32c
 
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from wal.entry import Entry, EntryKind, GroupId, group_id
 from wal.filesystem import FileSystem
 from wal.journal.recovery import scan_file

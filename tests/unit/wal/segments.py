@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, flush, make_entry, new_store, open_store, settle
 from wal.api import AppliedState, StartState
 from wal.entry import Buffer, EntryKind

@@ -7,7 +7,7 @@ from random import Random
 from typing import cast
 
 from chronik._base.errors import TemporaryError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, open_store
 from wal.api import AppliedState
 from wal.entry import group_id

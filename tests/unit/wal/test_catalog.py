@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chronik._base.errors import DamageError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, open_store, payloads, settle, write
 from wal.checkpoints.catalog import shared_span
 from wal.checkpoints.checkpoint import Checkpoint, read_checkpoint

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, open_store
 from wal.api import AppliedState
 from wal.entry import Entry, EntryKind, GroupId, group_id

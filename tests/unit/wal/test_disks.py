@@ -13,13 +13,13 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DataDirectoryError, TemporaryError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, open_store, payloads, settle, write
 from wal.filesystem import RealFileSystem
 from wal.logs.stamps import LOSS_FILE, STAMP_FILE
 from wal.tools.inspect import verify
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="links need a privilege there")
+pytestmark = [pytest.mark.medium, pytest.mark.skipif(sys.platform == "win32", reason="links need a privilege there")]
 both = pytest.mark.parametrize("name", ["journal", "wal"])
 
 

@@ -4,7 +4,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DataDirectoryError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from wal.filesystem import RealFileSystem, write_durably
 
 

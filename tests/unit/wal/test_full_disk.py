@@ -9,9 +9,9 @@ import pytest
 
 from chronik._base.errors import DiskFullError, WalError
 from cli.exits import Exit, explain
-from tests.memory_filesystem import Keep as Keeping
-from tests.memory_filesystem import MemoryFileSystem
 from tests.simulation.files import count_changes
+from tests.support.memory_filesystem import Keep as Keeping
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, open_store, payloads
 from tests.unit.wal.power_cuts import moments
 from tests.unit.wal.segments import Change, rewrite

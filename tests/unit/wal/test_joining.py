@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DamageError
-from tests.examples import examples
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.examples import examples
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, make_entry, open_store, settle
 from tests.unit.wal.test_reading import LARGE, reopened, written_log
 from wal.api import READ_ENTRIES_MAX

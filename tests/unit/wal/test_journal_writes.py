@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.memory_filesystem import MemoryFile
+from tests.support.memory_filesystem import MemoryFile
 from tests.unit.wal.helpers import SMALL, add, flush, new_store
 from wal.journal.journal import PIECE_BYTES, make_journal_file
 

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, open_store, payloads, settle, write
 from tests.unit.wal.segments import Change, rewrite, rolled
 from wal.api import AppliedState

@@ -10,7 +10,7 @@ import pytest
 from crc32c import crc32c
 
 from chronik._base.errors import DataDirectoryError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, flush, open_store, payloads, settle
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import CHECKPOINT_VERSION, Checkpoint, load_checkpoint, pack_checkpoint

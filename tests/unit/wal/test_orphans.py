@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, new_store, open_store, payloads, settle
 from wal.checkpoints.checkpoint import Checkpoint, load_checkpoint, write_checkpoint
 from wal.logs.group_log import GroupLog

@@ -14,8 +14,8 @@ from raft.core.core import CoreLimits, RaftCore
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
 from raft.wire import Batch, NodeIdentity, WireError, decode_batch, encode_batch
-from tests.examples import examples
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.examples import examples
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, make_entry, new_store, open_store, settle, write
 from tests.unit.wal.segments import Change, Same, commit, follow, positions, rewrite, rolled, start
 from wal.entry import RANGE, Entry, EntryKind, group_id, range_entry

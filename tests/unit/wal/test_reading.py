@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DamageError
-from tests.memory_filesystem import MemoryFile, MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFile, MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, open_store, settle, write
 from wal.api import READ_ENTRIES_MAX
 from wal.logs.group_log import GroupLog

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, checkpoint, damage_flush, flush, make_entry, new_store, open_store, payloads, settle
 from wal.api import AppliedState
 from wal.checkpoints.checkpoint import unpack_checkpoint

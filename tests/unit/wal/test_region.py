@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chronik._base.errors import InvariantError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from wal.entry import Entry
 from wal.frame import COPY_FLAG, Control, Copy, FrameKind, check_payload, unpack_header
 from wal.region import RegionWriter

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from chronik._base.errors import DiskFullError
-from tests.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
 from tests.simulation.files import count_changes
+from tests.support.memory_filesystem import Keep, MemoryFile, MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, new_store, open_store, payloads, settle
 from tests.unit.wal.power_cuts import moments
 from tests.unit.wal.segments import Change, Same, commit, follow, positions, read_start, rewrite, rolled, segment_files, start

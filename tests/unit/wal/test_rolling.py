@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DamageError, DiskFullError, InvariantError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, damage_flush, make_entry, new_store, open_store, payloads, settle, write
 from tests.unit.wal.segments import commit, follow, read_start, segment_files, start, state_at
 from wal.api import AppliedState, StartState

@@ -3,7 +3,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DamageError, DiskFullError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from wal.snapshot import SnapshotStore
 
 

@@ -3,8 +3,8 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DamageError, DataDirectoryError, InvariantError
-from tests.examples import examples
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.examples import examples
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, new_store, open_store, payloads, settle, write
 from wal.api import AppliedState
 from wal.entry import group_id

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.certificates import make_authority, make_certificate
+from tests.support.certificates import make_authority, make_certificate
 from wal import system
 
 

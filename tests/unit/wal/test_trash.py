@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DiskFullError, TemporaryError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, checkpoint, flush, new_store, open_store, settle, write
 from wal.api import AppliedState
 from wal.entry import group_id

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DataDirectoryError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import GROUP, add, flush, new_store, open_store
 from wal.logs.directory import read_salt
 

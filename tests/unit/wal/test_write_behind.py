@@ -3,7 +3,7 @@ from random import Random
 import pytest
 
 from chronik._base.errors import DiskFullError
-from tests.memory_filesystem import MemoryFileSystem
+from tests.support.memory_filesystem import MemoryFileSystem
 from tests.unit.wal.helpers import SMALL, add, flush, new_store, open_store, settle
 from wal.api import Job
 from wal.entry import group_id

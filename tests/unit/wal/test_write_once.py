@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from chronik._base.errors import FlushError
-from tests.memory_filesystem import MemoryFile
 from tests.simulation.files import PowerCut, SimFileSystem
+from tests.support.memory_filesystem import MemoryFile
 from tests.unit.wal.helpers import GROUP, SMALL, add, checkpoint, flush, open_store, payloads, settle, write
 from wal.api import AppliedState
 from wal.entry import group_id

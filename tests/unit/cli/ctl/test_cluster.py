@@ -11,11 +11,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from benchmarks.ports import free_ports
 from cli.ctl.admin import Admin
 from cli.ctl.exits import CommandError, Exit
 from cli.ctl.quantiles import quantile
 from tests.unit.cli.ctl.support import CLUSTER, DEGRADED, HEALTHY, LEADER, MEMBERS, PARTITIONS, Node, run
+from tools.harness.ports import free_ports
 
 WELL = {**CLUSTER, "health": HEALTHY, "members": [MEMBERS[0], {**MEMBERS[0], "node_id": 3}]}
 JUST_SILENT = {**CLUSTER, "health": HEALTHY}

@@ -13,13 +13,13 @@ import typer
 from typer.testing import CliRunner
 
 import chronik
-from benchmarks.ports import free_ports
 from chronik._kafka.client.errors import InvalidResponseError, RefusedError, UnreachableError, UnsupportedApiError, check
 from chronik._kafka.errors import ErrorCode
 from cli.ctl.app import app
 from cli.ctl.command import Answer, Session, command, repeat
 from cli.ctl.exits import CommandError, Exit, explain
 from cli.help import help_text
+from tools.harness.ports import free_ports
 
 ROOT = Path(__file__).parents[4]
 MODULES_MAX = 76

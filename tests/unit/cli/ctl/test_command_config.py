@@ -9,7 +9,7 @@ from chronik._kafka.client.connection.login import Login
 from chronik._kafka.client.settings.contexts import Contexts
 from cli.ctl.app import app
 from cli.ctl.command import CommandError, session_of
-from tests.certificates import make_authority
+from tests.support.certificates import make_authority
 
 LOGIN = 'sasl.mechanism=PLAIN\nsasl.jaas.config=a.PlainLoginModule required username="ann" password="hush";\n'
 

@@ -10,6 +10,8 @@ from chronik._jobs.reports import JobLoss, JobLosses
 from cli.ctl.command import CommandError, Exit, Session
 from cli.ctl.consequences import confirm_consequences
 
+pytestmark = pytest.mark.area("jobs")
+
 LOSS = ["this drops 3 jobs"]
 
 

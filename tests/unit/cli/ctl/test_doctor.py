@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from benchmarks.ports import free_ports
 from cli.ctl import machine
 from cli.ctl.exits import Exit
 from cli.ctl.findings import OK, PROBLEM, WARNING
 from tests.unit.cli.ctl.support import MEMBERS, Node, run
+from tools.harness.ports import free_ports
 
 INFO = {"node_id": 1, "version": "1", "hot_modules": "interpreted", "pid": 0, "paths": {"data": "/nowhere"}, "stage": "ready"}
 

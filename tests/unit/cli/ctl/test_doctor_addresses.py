@@ -16,7 +16,7 @@ from broker.node.apis import register_all
 from chronik._kafka.client.connection.login import Access
 from cli.ctl.doctor_addresses import check_advertised
 from cli.ctl.findings import OK, PROBLEM, WARNING
-from tests.certificates import make_authority, make_certificate
+from tests.support.certificates import make_authority, make_certificate
 from tests.unit.handlers.fakes import FakeBroker
 
 

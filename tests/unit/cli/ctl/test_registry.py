@@ -8,7 +8,9 @@ import pytest
 
 from cli.ctl.command import Session
 from cli.ctl.exits import CommandError
-from tests.certificates import make_authority, make_certificate
+from tests.support.certificates import make_authority, make_certificate
+
+pytestmark = pytest.mark.area("gateway")
 
 
 class NoSubjects(BaseHTTPRequestHandler):

@@ -14,8 +14,10 @@ from chronik._kafka.protocol._generated import metadata
 from chronik._kafka.protocol.api_table import SERVED
 from chronik._kafka.protocol.message import Structure
 from cli.testing.faults import error_response, failed_topics
-from tests.examples import some
+from tests.support.examples import some
 from tests.unit.protocol.oracles import catalogue, layout, random_tree, to_ours
+
+pytestmark = pytest.mark.medium
 
 METADATA = 3
 ERROR = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS

@@ -8,7 +8,7 @@ import pytest
 from chronik._kafka.records.reader import Record
 from gateway.console.display import Display
 from gateway.live.filters import parse_filter
-from tests.unit.registry.schemas import EVERYTHING, VALUE, codec
+from tests.unit.gateway.registry.schemas import EVERYTHING, VALUE, codec
 
 
 def avro_display():

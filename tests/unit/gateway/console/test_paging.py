@@ -7,7 +7,7 @@ import pytest
 from chronik._kafka.records.reader import Record
 from gateway.console import paging
 from gateway.console.paging import Pager
-from tests.examples import examples
+from tests.support.examples import examples
 
 
 def reader(logs, seen):

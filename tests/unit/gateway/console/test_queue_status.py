@@ -4,6 +4,8 @@ import pytest
 
 from gateway.console.routes.groups import BEHIND_MS, queue_status
 
+pytestmark = pytest.mark.area("jobs")
+
 
 @pytest.mark.parametrize(
     ("status", "lag_ms", "open_letters", "shown"),

@@ -14,6 +14,8 @@ from gateway.console.sql import sandbox
 from gateway.console.visit import Terms
 from gateway.node import Caller
 
+pytestmark = pytest.mark.area("sql")
+
 PROGRAM = """
 import json, os, socket, sys, threading
 from concurrent.futures import ThreadPoolExecutor

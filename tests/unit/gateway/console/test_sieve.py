@@ -14,9 +14,9 @@ from gateway.console import paging, reading
 from gateway.console.display import Display
 from gateway.console.paging import Pager
 from gateway.live.filters import clues_of, parse_filter
-from tests.examples import examples
-from tests.unit.registry.harness import record
-from tests.unit.registry.schemas import codec
+from tests.support.examples import examples
+from tests.unit.gateway.registry.harness import record
+from tests.unit.gateway.registry.schemas import codec
 
 SCHEMA = record(text="string", number="long", state={"type": "enum", "name": "E", "symbols": ["OPEN", "SHUT"]})
 TEXTS = ["Zürich", "zurich", "\N{KELVIN SIGN}ilo", "kilo", "TAXİ", "a b", "", "x" * 200, "12", "open"]

@@ -8,7 +8,7 @@ import pytest
 from chronik._formats.escapes import has_word
 from chronik._kafka.records.reader import Record
 from gateway.live.filters import parse_filter
-from tests.examples import examples
+from tests.support.examples import examples
 
 
 def escaped(character, draw):

@@ -9,7 +9,7 @@ import pytest
 from chronik._kafka.records.reader import Record
 from gateway.live.filter_syntax import FilterError
 from gateway.live.filters import clues_of, parse_filter
-from tests.examples import examples
+from tests.support.examples import examples
 
 RECORD = Record(3, 1, b"user-7", b'{"total":120.5,"city":"New York","items":[{"id":5}],"paid":true}', (("source", b"web"),))
 

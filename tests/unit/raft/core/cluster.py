@@ -15,7 +15,7 @@ from raft.core.core import CoreLimits, RaftCore, ReadRequest, Role
 from raft.core.membership import Membership, encode, simple
 from raft.core.message import Message, MessageType
 from raft.core.progress import ProgressState
-from tests.memory_log import MemoryLog
+from tests.support.memory_log import MemoryLog
 from wal.entry import Entry, EntryKind
 
 LIMITS = CoreLimits(max_message_bytes=64, max_in_flight_messages=4, max_in_flight_bytes=256, max_message_entries=8)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raft.core.core import RaftCore
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
-from tests.memory_log import MemoryLog
+from tests.support.memory_log import MemoryLog
 from tests.unit.raft.core.cluster import LIMITS
 from wal.entry import Entry, EntryKind
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raft.core.leader import NO_LIMIT, majority_index
 from raft.core.membership import Membership, MembershipFormatError, VoteResult, decode, encode, is_majority, simple
-from tests.examples import examples
+from tests.support.examples import examples
 
 IDS = st.integers(1, 9)
 

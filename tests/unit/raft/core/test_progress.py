@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft.core.progress import RETRY_WAIT_MAX, Progress, ProgressState
-from tests.examples import examples
+from tests.support.examples import examples
 
 
 def replicating(match: int = 0) -> Progress:

@@ -9,7 +9,7 @@ from raft.core.core import RaftCore, Role
 from raft.core.membership import encode, simple
 from raft.core.message import Message, MessageType
 from raft.core.progress import ProgressState
-from tests.memory_log import MemoryLog
+from tests.support.memory_log import MemoryLog
 from tests.unit.raft.core.cluster import LIMITS, Cluster, elected
 from tests.unit.raft.core.messages import append, entries, follower, outgoing
 

@@ -12,7 +12,7 @@ from raft.transport.options import NetworkConfig
 from raft.transport.services import RaftInspector
 from raft.transport.snapshot import SnapshotReceiver, SnapshotSource
 from raft.wire import NodeIdentity
-from tests.conditions import until
+from tests.support.conditions import until
 from wal.entry import GroupId
 
 CLUSTER = b"cluster-id-of-16"

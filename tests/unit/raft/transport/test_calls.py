@@ -24,8 +24,8 @@ from raft.transport.options import (
     UnreachableError,
     channel_options,
 )
-from tests.conditions import until
-from tests.grpc_stubs import chronik_cluster_pb2_grpc as rpc
+from tests.support.conditions import until
+from tests.support.grpc_stubs import chronik_cluster_pb2_grpc as rpc
 from tests.unit.raft.transport.harness import CLUSTER, CONFIG, Node, connected, introduce
 
 MakeNode = Callable[..., Node]

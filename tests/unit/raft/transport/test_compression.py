@@ -13,8 +13,8 @@ from raft.transport import client, exchange
 from raft.transport.compression import SAMPLE_BYTES, SAMPLES, THREAD_FROM_BYTES, Compressor, Decompressor
 from raft.transport.options import MESSAGE_SIZE_MAX_BYTES
 from raft.wire import WireError
-from tests.conditions import until
-from tests.examples import examples
+from tests.support.conditions import until
+from tests.support.examples import examples
 from tests.unit.raft.transport.harness import CONFIG, Node, connected, introduce
 
 COMPRESSING = replace(CONFIG, compresses=True)

@@ -6,7 +6,7 @@ import sys
 import threading
 
 from raft.transport.protobuf import load
-from tests.conditions import until
+from tests.support.conditions import until
 
 
 def test_grpc_knows_all_our_switches():

@@ -15,8 +15,8 @@ from raft.api import Lane
 from raft.transport import front
 from raft.transport.options import EXCHANGE_METHOD
 from raft.transport.tls import channel_credentials, server_credentials
-from tests.certificates import make_authority
-from tests.conditions import until
+from tests.support.certificates import make_authority
+from tests.support.conditions import until
 from tests.unit.raft.transport.harness import CONFIG
 from tests.unit.raft.transport.test_stream import CALLER, SIZES, check_echo, on_loop, started, with_tls
 

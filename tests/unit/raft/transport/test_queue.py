@@ -8,7 +8,7 @@ import grpc
 
 from raft.api import Lane
 from raft.transport.session import Session
-from tests.conditions import until
+from tests.support.conditions import until
 
 
 class Pipe:

@@ -22,8 +22,8 @@ from raft.transport import chronik_raft_pb2 as pb
 from raft.transport import options
 from raft.transport.options import RemoteError
 from raft.transport.services import GroupStatus, JoinRequest, JoinResponse
-from tests.conditions import until
-from tests.grpc_stubs import chronik_raft_pb2_grpc as rpc
+from tests.support.conditions import until
+from tests.support.grpc_stubs import chronik_raft_pb2_grpc as rpc
 from tests.unit.raft.transport.harness import CLUSTER, Node
 from tools import grpc_code
 from wal.entry import META_GROUP, META_TOPIC_ID, GroupId, group_id

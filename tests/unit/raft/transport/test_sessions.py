@@ -21,7 +21,7 @@ from raft.transport import client
 from raft.transport.client import probe
 from raft.transport.options import TransportError
 from raft.wire import WireError
-from tests.conditions import until
+from tests.support.conditions import until
 from tests.unit.raft.transport.harness import CLUSTER, CONFIG, Node, connected, introduce
 
 MakeNode = Callable[..., Node]

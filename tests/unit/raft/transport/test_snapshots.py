@@ -19,8 +19,8 @@ from crc32c import crc32c
 from chronik._base.errors import DamageError, DiskFullError
 from raft.transport import chronik_raft_pb2 as pb
 from raft.transport.options import TransportError
-from tests.conditions import until
-from tests.grpc_stubs import chronik_raft_pb2_grpc as rpc
+from tests.support.conditions import until
+from tests.support.grpc_stubs import chronik_raft_pb2_grpc as rpc
 from tests.unit.raft.transport.harness import CLUSTER, CONFIG, Node
 from tests.unit.raft.transport.transfers import GROUP, Files, MakeNode, send, sender_and_receiver
 

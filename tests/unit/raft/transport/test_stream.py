@@ -26,12 +26,12 @@ from raft.transport.loop_calls import LoopCalls, NotGreetedError
 from raft.transport.options import CALL_METHOD, EXCHANGE_METHOD, KEY_PROOF, MESSAGE_SIZE_MAX_BYTES, UnreachableError
 from raft.transport.relay import relay
 from raft.transport.stream import Stream
-from tests.certificates import expire, make_authority, make_certificate
-from tests.conditions import WAIT_S, until
+from tests.support.certificates import expire, make_authority, make_certificate
+from tests.support.conditions import WAIT_S, until
 from tests.unit.raft.transport.harness import CLUSTER, CONFIG, connected, introduce
 from wal import system
 
-pytestmark = pytest.mark.usefixtures("both_loops")
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("both_loops")]
 
 LOGIN = {"login": ("node", "right"), "passwords": {"node": "right"}}
 CALLER = {"chronik-cluster-id-bin": CLUSTER, "chronik-sender": "9", "chronik-target": "1", "chronik-incarnation": "1", "chronik-lane": "0"}

@@ -1,0 +1,1 @@
+"""The pytest plugins of these tests. `tests/conftest.py` loads them."""

@@ -1,8 +1,0 @@
-"""The pages of the manual."""
-
-from __future__ import annotations
-
-from pathlib import Path
-
-ROOT = Path(__file__).parents[2]
-PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("changelogs/*.md"), ROOT / "benchmarks" / "README.md"]
