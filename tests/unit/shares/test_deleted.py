@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from broker.metadata.operations.controller import sleep
 from broker.metadata.operations.operations import ConfigChange, EmptyTrash, RestoreTopic, SetConfigs
 from broker.node.parts.consumer_lag import Waiting
 from broker.settings.broker import KEEP_DELETED
@@ -12,6 +13,7 @@ from broker.settings.share_groups import RETENTION_HOLD, TAKES_LETTERS, TOPIC_GR
 from broker.shares.base.context import BLOCKED, DISPLACED, LOST
 from broker.shares.delivery.table import RUN_BYTES
 from broker.shares.operators.expiry import UNUSED_MS_MIN
+from broker.shares.operators.positions import Positions
 from chronik._jobs.delays import DELIVER_AT
 from chronik._jobs.queries import LetterState
 from chronik._jobs.settings import PAUSED_TOPICS
@@ -293,6 +295,39 @@ def test_a_group_has_time_after_its_hold_ends():
     bench.until(lambda: not bench.partition().shares.groups)
 
 
+@pytest.mark.parametrize("change", ["hold", "pause", "name", "use", None])
+def test_a_group_that_is_kept_or_used_while_its_jobs_are_counted_does_not_expire(change, monkeypatch):
+    bench = Bench(broker=EXPIRING)
+    visit(bench, "g")
+    read = Positions.read
+    counted = []
+    may_answer = []
+
+    async def read_slowly(*arguments):
+        positions = await read(*arguments)
+        counted.append(True)
+        while not may_answer:
+            await sleep(bench.process.member.shares.context.clock, 100)
+        return positions
+
+    bench.wait(55_000)
+    monkeypatch.setattr(Positions, "read", read_slowly)
+    bench.until(lambda: counted)
+    if change == "hold":
+        bench.configure(HOLD)
+    elif change == "pause":
+        bench.configure({PAUSED_TOPICS: "jobs"})
+    elif change == "name":
+        bench.create("other", {TOPIC_GROUP: "g"})
+    elif change == "use":
+        visit(bench, "g")
+    may_answer.append(True)
+    bench.wait(5_000)
+    kept = {"g"} if change else set()
+    assert groups(bench) == kept
+    assert set(bench.partition().shares.groups) == kept
+
+
 @pytest.mark.parametrize("seed", range(examples(10)))
 def test_a_new_group_gets_the_place_of_the_longest_unused_as_in_a_plain_model(seed, monkeypatch):
     monkeypatch.setattr("broker.shares.delivery.partition_queues.GROUPS_MAX", 3)
@@ -330,3 +365,24 @@ def test_a_group_that_has_just_left_keeps_its_place_for_a_while(monkeypatch, cap
     bench.until(lambda: "'old' has expired with 1 unfinished jobs" in caplog.text)
     assert shown(bench)[DISPLACED] == ["share group 'old' has lost its place and 1 unfinished jobs to a new group"]
     assert LOST.code in [problem.code for problem in bench.process.node.health.own_problems()]
+
+
+@pytest.mark.parametrize("kept_for", ["delay", "letter"])
+def test_a_group_with_a_delayed_job_or_an_open_letter_keeps_its_place(kept_for, monkeypatch):
+    monkeypatch.setattr("broker.shares.delivery.partition_queues.GROUPS_MAX", 1)
+    bench = Bench(LETTERS)
+    bench.create("dlq.g", {TAKES_LETTERS: "true"})
+    bench.produce(1, {0: later(bench, 200_000)} if kept_for == "delay" else None)
+    member = bench.join()
+    if member.fetch():
+        assert not member.acknowledge((0, 0, Verdict.REJECT))
+    bench.beat("a", -1)
+    bench.wait(UNUSED_MS_MIN)
+
+    assert visit(bench, "new", 2 * UNUSED_MS_MIN) == (ErrorCode.POLICY_VIOLATION, [])
+    assert set(bench.partition().shares.groups) == {"g"}
+    if kept_for == "delay":
+        bench.wait(200_000)
+        assert visit(bench, "g") == (0, [0])
+    else:
+        assert state(bench, 0) == LetterState.OPEN

@@ -9,6 +9,9 @@ from chronik._jobs.delays import DELIVER_AT
 from chronik._jobs.limits import KEY_LATEST
 from chronik._jobs.newest import REMEMBERED_RECORDS, NewestValues
 from chronik._jobs.record_ids import ID_HEADER
+from chronik._kafka.records.batch import TRANSACTIONAL_BIT
+from chronik._kafka.records.builder import build_batch
+from chronik._kafka.records.control import Marker
 from chronik._kafka.records.reader import Record
 from tests.support.examples import examples
 from tests.unit.shares.bench import Bench
@@ -28,6 +31,12 @@ def copy(bench, job, offset, number, group="g"):
     return with_deduplication_id(marked, "jobs", Record(number, 0, None, None), (b"id", 0))
 
 
+def append_transaction(bench, producer_id, record, commits):
+    batch = build_batch([record], producer=(producer_id, 0, 0), attributes=TRANSACTIONAL_BIT)
+    assert not bench.result(lambda done: bench.partition().append_transactional(memoryview(batch), -1, "t", False, done)).error
+    assert not bench.result(lambda done: bench.partition().append_marker(Marker(producer_id, 0, 0, commits), done)).error
+
+
 def work_off(member):
     done = []
     while got := get(member, max_wait_ms=200):
@@ -43,6 +52,20 @@ def test_a_repeat_spares_a_newer_value_that_is_delayed():
     assert work_off(member) == [0]
     bench.wait(5_000)
     assert work_off(member) == [1] and bench.jobs().replaced == 1
+
+
+@pytest.mark.parametrize("is_retry_transactional", [True, False])
+def test_the_retry_of_an_aborted_record_is_no_repeat(is_retry_transactional):
+    bench = Bench({**LATEST, "share.isolation.level": "read_committed"}, broker={"transaction.partition.verification.enable": "false"})
+    append_transaction(bench, 7, value(bench, b"k", b"a"), commits=False)  # its marker has offset 1
+    append(bench, value(bench, b"k", b"b"))
+    member = bench.join()
+    assert work_off(member) == [2]
+    if is_retry_transactional:
+        append_transaction(bench, 8, value(bench, b"k", b"a"), commits=True)
+    else:
+        append(bench, value(bench, b"k", b"a"))
+    assert work_off(member) == [3]
 
 
 def test_a_record_that_inherits_the_headers_of_a_copy_is_a_new_value():
