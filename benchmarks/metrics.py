@@ -41,6 +41,7 @@ METRICS = {
     "cpu_percent": Metric("brokers' CPU, % of a core", "%", 1),
     "cpu_percent_per_node": Metric("a node's CPU, % of a core", "%", 2),
     "cpu_ms_per_request": Metric("brokers' CPU ms/request", "ms", 3),
+    "cpu_ms_per_transaction": Metric("brokers' CPU ms/transaction", "ms", 2),
     "cpu_us_per_batch": Metric("brokers' CPU µs/batch", "µs", 1),
     "rss_mb": Metric("largest node's memory, MB", "MB", 0),
     "written_per_byte": Metric("bytes written per byte sent", "", 2),

@@ -12,16 +12,13 @@ from __future__ import annotations
 import argparse
 import socket
 import sys
-import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from confluent_kafka import Consumer, Producer, TopicPartition
-
+from benchmarks.client.paced_transactions import PARTITIONS, Workers
 from benchmarks.single.__main__ import report
 from benchmarks.single.counts import Counts, ask_kernel, ask_nodes
 from tools.harness.children import Children
@@ -29,38 +26,8 @@ from tools.harness.systems.base import wait_until
 from tools.harness.systems.chronik import Chronik, OtherVersion
 
 TOPIC = "output"
-PARTITIONS = 3
 TOPICS = (TOPIC, "__consumer_offsets", "__transaction_state")
 SETTINGS = dict.fromkeys(("num.partitions", "offsets.topic.num.partitions", "transaction.state.log.num.partitions"), str(PARTITIONS))
-WAIT_S = 60
-WARM_UP_TRANSACTIONS = 10
-
-
-class Worker:
-    """One transactional producer, and the groups whose offsets it commits. Their names differ by one, so each has another partition."""
-
-    def __init__(self, bootstrap: str, name: str) -> None:
-        self._groups = []
-        for number in range(PARTITIONS):
-            consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": f"{name}-{number}"})
-            self._groups.append(consumer.consumer_group_metadata())
-            consumer.close()
-        self._producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": name, "linger.ms": 0})
-        self._producer.init_transactions(WAIT_S)
-
-    def run(self, count: int, interval_s: float, first_s: float) -> list[float]:
-        """Commit `count` transactions, of which the first is due at `first_s`. Returns the seconds of each."""
-        taken = []
-        for number in range(count):
-            time.sleep(max(first_s + number * interval_s - time.perf_counter(), 0))
-            began_s = time.perf_counter()
-            self._producer.begin_transaction()
-            self._producer.produce(TOPIC, bytes(100), partition=number % PARTITIONS)
-            self._producer.flush(WAIT_S)
-            self._producer.send_offsets_to_transaction([TopicPartition(TOPIC, 0, number)], self._groups[number % PARTITIONS], WAIT_S)
-            self._producer.commit_transaction(WAIT_S)
-            taken.append(time.perf_counter() - began_s)
-        return taken
 
 
 class Bench:
@@ -68,14 +35,12 @@ class Bench:
 
     def __init__(self, system: Chronik, options: argparse.Namespace) -> None:
         self._system = system
-        self._interval_s = options.producers / options.rate if options.rate else 0.0
-        self._workers = [Worker(system.bootstrap, f"worker-{number}") for number in range(options.producers)]
-        self._run(WARM_UP_TRANSACTIONS)
+        self._workers = Workers({"bootstrap.servers": system.bootstrap}, TOPIC, options.producers, options.rate)
 
     def measure(self, count: int) -> Counts:
         """Let each producer commit `count` transactions."""
         before = self._ask_nodes() | ask_kernel(self._system)
-        taken = self._run(count)
+        taken = self._workers.run(count)
         after = ask_kernel(self._system) | self._ask_nodes()
         figures = {name: (after[name] - before[name]) / len(taken) for name in before}
         figures["duration ms"] = 1000 * median(taken)
@@ -84,13 +49,6 @@ class Bench:
     def _ask_nodes(self) -> Counts:
         of_topics = [ask_nodes(self._system, topic, PARTITIONS) for topic in TOPICS]
         return of_topics[0] | {"entries": sum(counts["entries"] for counts in of_topics)}
-
-    def _run(self, count: int) -> list[float]:
-        now_s = time.perf_counter()
-        apart_s = self._interval_s / len(self._workers)
-        with ThreadPoolExecutor(len(self._workers)) as threads:
-            runs = [threads.submit(worker.run, count, self._interval_s, now_s + place * apart_s) for place, worker in enumerate(self._workers)]
-        return [seconds for run in runs for seconds in run.result()]
 
 
 def _is_listening(port: int) -> bool:

@@ -2,6 +2,7 @@
 
 No process is limited, and both nodes have their default settings. The client sends requests that are encoded once, with 16 records of 1 KB, to
 eight partitions with one replica; then it fetches the newest batches again and again. The nodes take turns.
+A light load follows in each turn: librdkafka sends 200 single records a second, which one worker handles with ease.
 The CPU time is that of the workers, without the supervisor; the client's is shown beside it. The records take up to 20 GB of disk until the end.
 """
 
@@ -26,6 +27,7 @@ from tools.harness.wire import leaders
 
 PARTITIONS = 8
 WARM_UP_SECONDS = 1.0
+LIGHT_RATE = 200
 
 
 @contextmanager
@@ -58,7 +60,15 @@ def turn(running: Running, seconds: float) -> Values:
         found[f"{phase.name}: cores used by workers"] = cpu_s / phase.values["seconds"]
     client_s = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
     found["cores used by the client, with its start"] = client_s / sum(phase.values["seconds"] for phase in phases)
-    return found
+    return {**found, "light load: workers' CPU, % of a core": light_load(running, seconds)}
+
+
+def light_load(running: Running, seconds: float) -> float:
+    """Return the workers' CPU time for the light load, in percent of a core."""
+    phase = running.context.job("latency", topic=running.topic, partitions=PARTITIONS, rate=LIGHT_RATE, seconds=seconds)
+    if phase.values["failed"]:
+        raise WorkloadError(f"{phase.values['failed']:.0f} records of the light load failed")
+    return phase.cost.values()["cpu_percent"]
 
 
 def show(one: Sequence[Values], two: Sequence[Values]) -> None:

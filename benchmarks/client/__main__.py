@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from benchmarks.client import exactly_once, failover, flood, groups, latency, produce, replay, transactions
+from benchmarks.client import exactly_once, failover, flood, groups, latency, paced_transactions, produce, replay, transactions
 from benchmarks.client.job import Job
 
 KINDS = {
@@ -12,6 +12,7 @@ KINDS = {
     "latency": latency.run,
     "failover": failover.run,
     "transactions": transactions.run,
+    "paced-transactions": paced_transactions.run,
     "exactly-once": exactly_once.run,
     "flood": flood.run,
     "groups": groups.run_groups,

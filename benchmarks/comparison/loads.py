@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from benchmarks.client.job import latencies_ms
+from benchmarks.client.paced_transactions import RECORD_BYTES
 from benchmarks.comparison import disk, golang
 from benchmarks.comparison.cluster import JOB_SECONDS, Cluster
 from benchmarks.comparison.java import JavaClients
@@ -25,6 +26,7 @@ SERVICE_TOPICS = 4
 SERVICE_RECORD_BYTES = 500
 RECORDS_PER_TRANSACTION = 100
 COMMITTING_GROUPS = 100
+TRANSACTIONAL_PRODUCERS = 5
 OFFSET_BYTES = 8
 REPLAY_RECORD_BYTES = 200
 DISPLACING_RECORDS = 200_000
@@ -75,10 +77,11 @@ def sustained(target: Target, records: int) -> Values:
     return produce(target, records, lead_in=disk.dirty_bytes_max() // target.cluster.system.nodes // KB)
 
 
-def latency(target: Target, rate: int, seconds: float) -> Values:
+def latency(target: Target, rate: int, seconds: float, end_to_end: bool = False) -> Values:
+    """`end_to_end`: one consumer reads all partitions, and a latency lasts until it has the record."""
     records = target.amount(int(rate * seconds))
     target.cluster.stored_bytes += records * KB
-    with target.start("latency", rate=rate, seconds=records / rate) as client:
+    with target.start("latency", rate=rate, seconds=records / rate, end_to_end=end_to_end) as client:
         client.follow(until="end", seconds=JOB_SECONDS + records / rate)
     return {**timings(client.phases[-1]), **client.phases[-1].cost.values(records * KB)}
 
@@ -126,6 +129,17 @@ def paced_commits(target: Target, commits: int, every_seconds: float) -> Values:
     requests = COMMITTING_GROUPS * commits
     cost = phase.cost.values(requests * target.cluster.partitions * OFFSET_BYTES)
     return {**phase.values, **cost, "cpu_ms_per_request": phase.cost.used.cpu_s * 1000 / requests}
+
+
+def paced_transactions(target: Target, rate: int, seconds: float) -> Values:
+    """Each transaction has one record and one offset. `rate`: transactions per second of all producers together."""
+    transactions = target.amount(int(rate * seconds)) // TRANSACTIONAL_PRODUCERS
+    with target.start("paced-transactions", producers=TRANSACTIONAL_PRODUCERS, rate=rate, transactions=transactions) as client:
+        client.follow(until="end", seconds=JOB_SECONDS)
+    phase = client.phases[-1]
+    committed = int(phase.values["transactions"])
+    cost = phase.cost.values(committed * RECORD_BYTES)
+    return {**phase.values, **cost, "cpu_ms_per_transaction": phase.cost.used.cpu_s * 1000 / committed}
 
 
 def replay(target: Target, batches: int) -> Values:

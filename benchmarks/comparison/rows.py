@@ -1,6 +1,6 @@
 """The rows of the comparison, in the order in which they run.
 
-Java's producer is first: its many small requests compile most of the code that later rows need. Those with raw clients start the clusters anew,
+Java's producer is first: its many small requests compile most of the code that later rows need. The unsecured ones start the clusters anew,
 and so do those with a distance, behind a proxy. They and the rows about operation come last, because they discard the warm cluster,
 and have no security.
 """
@@ -19,6 +19,7 @@ from benchmarks.comparison.loads import (
     java_produce,
     latency,
     paced_commits,
+    paced_transactions,
     produce,
     read,
     replay,
@@ -43,7 +44,7 @@ class Row:
     A row without a step gets a new cluster in each turn. Kafka would be cold there, so only versions of Chronik run it.
 
     `round_trip_ms`: the distance between the nodes; with None, they connect without a proxy. `new_topics`: the load creates topics.
-    `raw`: its clients are plain sockets, which cannot log in.
+    `unsecured`: one of the rows that share clusters without security, because some of their clients are plain sockets.
     """
 
     key: str
@@ -57,7 +58,7 @@ class Row:
     flush: bool = False
     round_trip_ms: float | None = None
     new_topics: bool = False
-    raw: bool = False
+    unsecured: bool = False
 
     @property
     def needs_go(self) -> bool:
@@ -65,7 +66,7 @@ class Row:
 
     @property
     def is_secured(self) -> bool:
-        return self.step is not None and self.round_trip_ms is None and not self.raw
+        return self.step is not None and self.round_trip_ms is None and not self.unsecured
 
 
 def _services(rate: int) -> Row:
@@ -161,12 +162,20 @@ ROWS = (
         partitions=256,
     ),
     Row(
+        "paced-transactions",
+        "50 transactions/s, with offsets",
+        ("cpu_ms_per_transaction", *LATENCY),
+        load=partial(paced_transactions, rate=50, seconds=10),
+        step=partial(paced_transactions, rate=500, seconds=3),
+        unsecured=True,
+    ),
+    Row(
         "paced-commits",
         "100 groups commit every 100 ms",
         ("cpu_ms_per_request", "commits_per_s", *LATENCY),
         load=partial(paced_commits, commits=100, every_seconds=0.1),
         step=partial(paced_commits, commits=150, every_seconds=0.03),
-        raw=True,
+        unsecured=True,
     ),
     Row(
         "replay",
@@ -176,7 +185,16 @@ ROWS = (
         step=partial(replay, batches=1000),
         partitions=150,
         new_topics=True,
-        raw=True,
+        unsecured=True,
+    ),
+    Row(
+        "wide",
+        "a consumer of 1,000 partitions, 100 records/s",
+        LATENCY,
+        load=partial(latency, rate=100, seconds=10, end_to_end=True),
+        step=partial(latency, rate=300, seconds=5, end_to_end=True),
+        partitions=1000,
+        unsecured=True,
     ),
     *(row for round_trip_ms in (0, 2, 30) for row in _apart(round_trip_ms)),
     _on_new_cluster("idle", "start, then idle", ("start_s", *IDLE), cluster.idle),
