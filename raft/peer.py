@@ -60,7 +60,8 @@ class Timing(NamedTuple):
     @property
     def lease(self) -> int:
         """Duration of a leader's lease, from the sending time of the confirmed heartbeat. Shorter than any election timeout."""
-        return self.election_timeout_min - self.lease_margin
+        margin = min(self.lease_margin, self.election_timeout_min // 2)  # the shortest timeouts must leave a lease, too
+        return self.election_timeout_min - margin
 
 
 class Peer:

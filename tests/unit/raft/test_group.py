@@ -189,6 +189,11 @@ def agreed(term: int, acked_ms: int, node: int) -> Peer:
     return peer
 
 
+@pytest.mark.parametrize(("timeout_ms", "lease_ms"), [(50, 25), (100, 50), (200, 100), (1000, 900)])
+def test_each_allowed_election_timeout_leaves_a_lease(timeout_ms: int, lease_ms: int) -> None:
+    assert Timing(beat_interval=timeout_ms // 10, election_timeout_min=timeout_ms).lease == lease_ms
+
+
 def test_responses_of_a_node_do_not_count_for_its_replica_on_a_lost_disk() -> None:
     world = World(voters=(1, 2, 3, REBORN))
     assert superseded(world.core.membership) == {3}
