@@ -166,7 +166,7 @@ ROWS = (
         "50 transactions/s, with offsets",
         ("cpu_ms_per_transaction", *LATENCY),
         load=partial(paced_transactions, rate=50, seconds=10),
-        step=partial(paced_transactions, rate=500, seconds=3),
+        step=partial(paced_transactions, rate=250, seconds=4),
         unsecured=True,
     ),
     Row(
