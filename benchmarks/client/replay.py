@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 
 from benchmarks.client.job import Job
+from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
 from chronik._kafka.protocol._generated.produce import PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData
 from chronik._kafka.records.batch import walk_header
@@ -19,6 +20,7 @@ from tools.harness.wire import greet, leaders
 PRODUCE_VERSION, FETCH_VERSION = 7, 11
 PARTITION_BYTES_MAX, FETCH_BYTES_MAX = 1 << 20, 50 << 20
 """The defaults of Java's consumer and of librdkafka."""
+LOGS_WAIT_S, LOGS_PAUSE_S = 60, 0.1
 
 Address = tuple[str, int]
 
@@ -28,6 +30,27 @@ def _led_partitions(job: Job) -> Mapping[Address, Sequence[int]]:
     for partition, address in leaders(job.bootstrap, job.topic).items():
         led.setdefault(address, []).append(partition)
     return led
+
+
+def _fetch_request(job: Job, offsets: Mapping[int, int]) -> FetchRequest:
+    wanted = [FetchPartition(partition=key, fetch_offset=offset, partition_max_bytes=PARTITION_BYTES_MAX) for key, offset in offsets.items()]
+    topics = [FetchTopic(topic=job.topic, partitions=wanted)]
+    return FetchRequest(max_wait_ms=500, min_bytes=1, max_bytes=FETCH_BYTES_MAX, session_epoch=-1, topics=topics)
+
+
+async def _await_logs(job: Job, address: Address, partitions: Sequence[int]) -> None:
+    """Wait until the broker serves its partitions. Kafka names their leader before that has created the logs."""
+    deadline_s = time.monotonic() + LOGS_WAIT_S
+    with closing(await greet(*address)) as connection:
+        while True:
+            request = _fetch_request(job, dict.fromkeys(partitions, 0))
+            response = await connection.call(request, FetchResponse, FETCH_VERSION)
+            errors = {found.error_code for found in response.responses[0].partitions}
+            if errors == {ErrorCode.NONE}:
+                return
+            if time.monotonic() > deadline_s:
+                raise ConnectionError(f"Fetch of a new topic: errors {errors}")
+            await asyncio.sleep(LOGS_PAUSE_S)
 
 
 async def _write(job: Job, address: Address, partitions: Sequence[int]) -> int:
@@ -50,10 +73,7 @@ async def _read(job: Job, address: Address, partitions: Sequence[int]) -> int:
     batches = 0
     with closing(await greet(*address)) as connection:
         while offsets:
-            wanted = [FetchPartition(partition=key, fetch_offset=offset, partition_max_bytes=PARTITION_BYTES_MAX) for key, offset in offsets.items()]
-            topics = [FetchTopic(topic=job.topic, partitions=wanted)]
-            request = FetchRequest(max_wait_ms=500, min_bytes=1, max_bytes=FETCH_BYTES_MAX, session_epoch=-1, topics=topics)
-            response = await connection.call(request, FetchResponse, FETCH_VERSION)
+            response = await connection.call(_fetch_request(job, offsets), FetchResponse, FETCH_VERSION)
             for found in response.responses[0].partitions:
                 if found.error_code:
                     raise ConnectionError(f"Fetch of partition {found.partition_index}: error {found.error_code}")
@@ -66,6 +86,7 @@ async def _read(job: Job, address: Address, partitions: Sequence[int]) -> int:
 
 async def _write_all(job: Job) -> None:
     led = _led_partitions(job)
+    await asyncio.gather(*(_await_logs(job, address, partitions) for address, partitions in led.items()))
     job.begin()
     failed = await asyncio.gather(*(_write(job, address, partitions) for address, partitions in led.items()))
     job.end(failed=sum(failed))
