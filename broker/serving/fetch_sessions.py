@@ -44,7 +44,7 @@ class FetchSessions:
     Invariant: `_named` is in the order of last use.
     """
 
-    __slots__ = ("_account", "_budget", "_is_sweeping", "_named", "_new_id", "_now_ms", "_slots", "_unnamed", "_wheel")
+    __slots__ = ("_account", "_admitted", "_budget", "_is_sweeping", "_named", "_new_id", "_now_ms", "_slots", "_unnamed", "_wheel")
 
     def __init__(self, now_ms: Callable[[], int], new_id: Callable[[], int], slots: int, budget: MemoryBudget, wheel: TimerWheel) -> None:
         """`new_id()` returns an unpredictable number from 1 to 2^31-1."""
@@ -56,6 +56,8 @@ class FetchSessions:
         self._wheel = wheel
         self._named: OrderedDict[int, FetchSession] = OrderedDict()
         self._unnamed: dict[ClientConnection, FetchSession] = {}
+        self._admitted: dict[FetchSession, None] = {}
+        """The sessions that serve only their open request."""
         self._is_sweeping = False
 
     def kept(self) -> list[FetchSession]:
@@ -154,6 +156,7 @@ class FetchSessions:
 
     def end(self, session: FetchSession) -> None:
         self._forget(session)
+        self._admitted.pop(session, None)
         if session.fetch is not None:
             session.fetch.refuse(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         session.close()
@@ -171,7 +174,7 @@ class FetchSessions:
 
     def wake_all(self) -> None:
         """Let each waiting fetch check the terms of its session."""
-        for session in self.kept():
+        for session in (*self.kept(), *self._admitted):
             if session.fetch is not None:
                 session.fetch.wake()
 
@@ -216,6 +219,7 @@ class FetchSessions:
         if size_bytes and self._account.used_bytes >= limit_bytes and not is_modest:
             return False
         self._count(session, size_bytes)
+        self._admitted[session] = None
         return True
 
     def may_wait(self, session: FetchSession) -> bool:

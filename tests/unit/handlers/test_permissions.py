@@ -235,6 +235,21 @@ def test_a_waiting_fetch_gets_no_records_after_its_right_was_withdrawn() -> None
     assert errors(response) == {0, ErrorCode.TOPIC_AUTHORIZATION_FAILED}
 
 
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_a_waiting_fetch_learns_at_once_that_its_right_was_withdrawn(is_kept: bool) -> None:
+    world = world_with(allow(O.READ, TOPIC))
+    client = world.client("ann")
+    request = fetch(world)
+    if not is_kept:
+        request.topics[0].partitions *= 2
+    client.send(1, 11, request.encode(11))
+    assert client.answers() == [] and bool(world.services.sessions.kept()) == is_kept
+    world.enforce()
+    (answer,) = client.answers()
+    response, _ = message(1, "Response").decode(answer, 4, 11)
+    assert errors(response) == {0, ErrorCode.TOPIC_AUTHORIZATION_FAILED}
+
+
 def test_rights_to_many_partitions_are_checked_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else one Fetch request could hold the event loop, in each pass again."""
     monkeypatch.setattr("broker.serving.fetch_pass.PARTITIONS_PER_TURN", 1)
