@@ -138,6 +138,9 @@ class _PendingFetch:
     def _look(self) -> None:
         share, demand, budget = self._share, self._demand, self._share.services.budget
         self._scheduled = False
+        if not self._may_read_group():  # the client's next request gets the error
+            self.respond()
+            return
         if share.session.ended or budget.is_nearly_used_up_without(share.shares.context.windows):
             self._due.clear()
             self._may_idle = False  # these partitions would not wake it
@@ -198,8 +201,7 @@ class _PendingFetch:
     def _wake(self, partition_id: GroupId) -> None:
         if self._is_idle:
             self._stop_idling()
-            is_silent = self._share.shares.sessions.is_silent(self._share.request.connection)
-            if is_silent or not self._may_read_group():
+            if self._share.shares.sessions.is_silent(self._share.request.connection):
                 self._expire()
         if not self._expired:
             self._due[partition_id] = None
@@ -237,7 +239,7 @@ class _PendingFetch:
         self._stop_timer()
 
     def _may_read_group(self) -> bool:
-        """The client may have lost this right while the request was idle."""
+        """The client may have lost this right while the request was waiting."""
         rights = self._share.services.authorizer.rights(self._share.request.connection)
         return rights is None or rights.may(Operation.READ, Resource.GROUP, self._share.session.group)
 

@@ -42,7 +42,7 @@ class FetchedPartitions:
         self.due: dict[GroupId, None] = {}
         """In the order of their turns."""
         self.listeners: dict[Callable[[GroupId], None], None] = {}
-        """The open fetches. Each is called with a partition that is no longer quiet."""
+        """The open fetches. Each is called with a partition that it must look at."""
         self._quiet: dict[GroupId, Watch] = {}
         self._terms: tuple[object, ...] = ()
 
@@ -81,12 +81,18 @@ class FetchedPartitions:
             self.wake_all()
 
     def wake_all(self) -> None:
+        """Make all partitions due. The open fetches look at each again, also at those whose jobs they could not have."""
+        for partition_id in self.due:
+            self._notify(partition_id)
         for watch in list(self._quiet.values()):
             watch()
 
     def _wake(self, partition_id: GroupId) -> None:
         del self._quiet[partition_id]
         self.due[partition_id] = None
+        self._notify(partition_id)
+
+    def _notify(self, partition_id: GroupId) -> None:
         for listener in list(self.listeners):
             listener(partition_id)
 

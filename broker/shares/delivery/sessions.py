@@ -100,7 +100,7 @@ class Sessions:
             session.note_change()
 
     def wake_all(self) -> None:
-        """Let the fetches look at their quiet partitions, too. Call it when rights have changed."""
+        """Let the fetches look at all their partitions again. Call it when rights have changed."""
         for session in self._sessions.values():
             session.partitions.wake_all()
 

@@ -6,8 +6,9 @@ import pytest
 
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.alter_client_quotas import AlterClientQuotasRequest, AlterClientQuotasRequestEntryData, EntityData, OpData
+from chronik._kafka.protocol._generated.create_acls import AclCreation, CreateAclsRequest
 from chronik._kafka.protocol._generated.create_partitions import CreatePartitionsRequest, CreatePartitionsTopic
-from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.security.acls import Operation, Pattern, Permission, Resource
 from chronik._kafka.sharing import Verdict
 from tests.unit.handlers.group_world import EVENTS_ID
 from tests.unit.shares.bench import Bench, Member
@@ -39,6 +40,33 @@ def test_an_acknowledgement_wakes_a_fetch_at_the_limit_of_locks():
     bench.wait(10)
     (got,) = answers[0].responses[0].partitions[0].acquired_records
     assert (got.first_offset, got.last_offset) == (100, 109)
+
+
+@pytest.mark.parametrize("has_locked_job", [False, True])
+@pytest.mark.parametrize(("resource", "name"), [(Resource.GROUP, "g"), (Resource.TOPIC, "jobs")])
+def test_a_withdrawn_right_ends_a_waiting_fetch_without_records(resource, name, has_locked_job):
+    bench = Bench(broker={"authorizer.class.name": "StandardAuthorizer", "allow.everyone.if.no.acl.found": "true"})
+    member = bench.join()
+    if has_locked_job:
+        bench.produce()
+    assert bool(member.fetch()) == has_locked_job
+    answers = []
+    member.wire.send(member.request(max_wait_ms=9000), answers.append)
+    bench.wait(500)
+    assert not answers
+    for_another_user = AclCreation(
+        resource_type=resource,
+        resource_name=name,
+        resource_pattern_type=Pattern.LITERAL,
+        principal="User:ann",
+        host="*",
+        operation=Operation.READ,
+        permission_type=Permission.ALLOW,
+    )
+    assert not bench.call(CreateAclsRequest(creations=[for_another_user])).results[0].error_code
+    bench.wait(10)
+    (answer,) = answers
+    assert not any(part.acquired_records for topic in answer.responses for part in topic.partitions)
 
 
 def test_min_bytes_waits():
