@@ -2,12 +2,13 @@
 
 Without topics all are returned, sorted by name. A page has at most `response_partition_limit` partitions (limited by
 max.request.partition.size.limit) of TOPICS_MAX topics, and a cursor to the first partition of the next page. The list of eligible leader replicas is
-always empty.
+always empty. Like Metadata, it waits briefly for leaders that are about to be known.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Iterator
 from functools import partial
 
 from broker.io.steps import Steps
@@ -15,11 +16,12 @@ from broker.metadata.image import PartitionImage, TopicImage
 from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request
 from broker.serving.api import Api
-from broker.serving.long_responses import Build
+from broker.serving.leaders_wait import wait_for_news, without_news
 from broker.serving.offline import offline_brokers
 from broker.serving.permissions import allowed_operations, in_handler
-from broker.serving.routes import returning
+from broker.serving.routes import Reply, Waiting, replying
 from broker.serving.services import ZERO_ID, Services
+from broker.serving.turns import wait_if_full
 from broker.settings import int_setting
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.describe_topic_partitions import (
@@ -36,22 +38,53 @@ TOPICS_MAX = 2_000
 """Topics in one response."""
 
 
-def handle(services: Services, request: Request, body: DescribeTopicPartitionsRequest) -> Build:
-    return partial(_build, services, request, body)
+def handle(services: Services, request: Request, body: DescribeTopicPartitionsRequest, reply: Reply) -> Waiting:
+    cursor = body.cursor
+    if cursor is not None and cursor.partition_index < 0:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"DescribeTopicPartitionsRequest cursor partition must be valid: {cursor.partition_index}")
+    build = partial(_build, services, request, body)
+    topics = partial(_topics_of_page, services, body)
+    silent = without_news(services.broker, topics())
+    if not silent:
+        reply(build)
+        return None
+
+    async def wait_and_reply() -> None:
+        await wait_for_news(services.broker, silent, topics)
+        await wait_if_full(request)
+        reply(build)
+
+    return wait_and_reply()
+
+
+def _names_from_cursor(services: Services, body: DescribeTopicPartitionsRequest) -> list[str]:
+    names = sorted({topic.name for topic in body.topics} or services.broker.image.topics)
+    return names if body.cursor is None else names[bisect_left(names, body.cursor.topic_name) :]
+
+
+def _partition_limit(services: Services, body: DescribeTopicPartitionsRequest) -> int:
+    return max(1, min(body.response_partition_limit, int_setting(services.broker.settings, "max.request.partition.size.limit")))
+
+
+def _topics_of_page(services: Services, body: DescribeTopicPartitionsRequest) -> Iterator[TopicImage]:
+    """Yield the topics that fill the page of a client that may see all."""
+    room = _partition_limit(services, body) + (0 if body.cursor is None else body.cursor.partition_index)
+    for name in _names_from_cursor(services, body):
+        topic = services.topic(name)
+        if topic is not None and not topic.restoring:
+            yield topic
+            room -= len(topic.partitions)
+        if room <= 0:
+            return
 
 
 def _build(services: Services, request: Request, body: DescribeTopicPartitionsRequest) -> Steps[DescribeTopicPartitionsResponse]:
     cursor = body.cursor
-    if cursor is not None and cursor.partition_index < 0:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, f"DescribeTopicPartitionsRequest cursor partition must be valid: {cursor.partition_index}")
     rights = services.authorizer.rights(request.connection)
-    names = sorted({topic.name for topic in body.topics} or services.broker.image.topics)
-    if cursor is not None:
-        del names[: bisect_left(names, cursor.topic_name)]
-    limit = max(1, min(body.response_partition_limit, int_setting(services.broker.settings, "max.request.partition.size.limit")))
+    limit = _partition_limit(services, body)
     response = DescribeTopicPartitionsResponse(next_cursor=None)
     online = services.broker.image.brokers.keys() - offline_brokers(services.broker)
-    for name in names:
+    for name in _names_from_cursor(services, body):
         yield 1
         topic = services.topic(name)
         if not body.topics and (
@@ -130,7 +163,7 @@ API = Api(
     DescribeTopicPartitionsResponse,
     versions=(0, 0),
     rights=in_handler("DESCRIBE on each topic; others are hidden"),
-    handler=returning(handle),
+    handler=replying(handle),
     on_error=on_error,
     first_page=first_page,
 )

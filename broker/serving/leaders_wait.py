@@ -1,4 +1,4 @@
-"""CreateTopics, CreatePartitions and Metadata wait briefly for leaders that are about to be known.
+"""CreateTopics, CreatePartitions, Metadata and DescribeTopicPartitions wait briefly for leaders that are about to be known.
 
 New partitions have a leader after about 50 ms. A client that requests metadata earlier would back off for 100–500 ms, and librdkafka's admin client
 fails at once. Other brokers learn the leaders one heartbeat later, so Metadata waits too.
