@@ -33,7 +33,10 @@ class Result(NamedTuple):
 
 def build() -> dict[str, str]:
     """Download and compile what is missing or outdated. Returns JUnit's id for the name of each test."""
-    jars.fetch(HERE / "pom.xml", JARS)
+    pom = HERE / "pom.xml"
+    if JARS.exists() and JARS.stat().st_mtime < pom.stat().st_mtime:
+        shutil.rmtree(JARS)
+    jars.fetch(pom, JARS)
     sources = sorted(HERE.glob("standin/*.java"))
     classes = HERE / "classes.txt"
     listing = BUILT / "tests.tsv"

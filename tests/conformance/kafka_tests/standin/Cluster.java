@@ -1,67 +1,67 @@
 package standin;
 
 import static java.util.stream.Collectors.joining;
+import static java.util.stream.Collectors.toMap;
 
 import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Properties;
 import java.util.Set;
 import java.util.TreeMap;
 import java.util.concurrent.Callable;
-import java.util.stream.IntStream;
 import kafka.server.KafkaBroker;
 import kafka.server.KafkaConfig;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.Uuid;
+import org.apache.kafka.common.config.types.Password;
 import org.apache.kafka.common.message.FindCoordinatorRequestData;
 import org.apache.kafka.common.requests.FindCoordinatorRequest;
 
 /** The nodes of the running test. Each is a broker and a controller. Patches.java directs Kafka's helpers to the public methods. */
 public class Cluster {
     private static final int PORTS = 900;
-    private static final int PORTS_OF_NODE = 3;
     private static final Set<String> OF_EMBEDDED_CLUSTER = Set.of("broker.id", "log.dir", "metadata.log.dir", "security.inter.broker.protocol");
     static final Map<Integer, Node> nodes = new TreeMap<>();
     private static int portsUsed;
 
-    /** Makes a node for the settings of each broker id, without starting it. */
-    static void plan(Map<Integer, Map<String, ?>> brokers, String listener) throws Exception {
+    /** Makes a node for the settings of each broker id, without starting it. `protocols` has the security protocol of each listener. */
+    static void plan(Map<Integer, Map<String, ?>> brokers, Map<String, String> protocols) throws Exception {
         stop();
         Path folder = Files.createTempDirectory(Path.of(System.getProperty("folder")), "cluster-");
         for (int id : brokers.keySet()) {
-            nodes.put(id, new Node(id, freePorts(), folder));
-        }
-        String voters = nodes.keySet().stream().map(id -> id + "@127.0.0.1:" + (nodes.get(id).port + 1)).collect(joining(","));
-        nodes.forEach((id, node) -> {
-            var settings = node.settings;
+            var settings = new Properties();
             settings.put("offsets.topic.num.partitions", "3");
-            brokers.get(id).forEach((name, value) -> settings.put(name, value.toString()));
+            brokers.get(id).forEach((name, value) -> settings.put(name, text(value)));
             settings.keySet().removeAll(OF_EMBEDDED_CLUSTER);
-            settings.put("node.id", id.toString());
+            settings.put("node.id", String.valueOf(id));
             settings.put("process.roles", "broker,controller");
             settings.put("log.dirs", folder.resolve("data-" + id).toString());
-            settings.put("listeners", "%s://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d".formatted(listener, node.port, node.port + 1));
-            settings.put("advertised.listeners", listener + "://localhost:" + node.port);
-            settings.put("listener.security.protocol.map", listener + ":PLAINTEXT,CONTROLLER:PLAINTEXT");
-            settings.put("inter.broker.listener.name", listener);
-            settings.put("controller.listener.names", "CONTROLLER");
-            settings.put("controller.quorum.voters", voters);
             settings.put("admin_host", "127.0.0.1");
-            settings.put("admin_port", String.valueOf(node.port + 2));
-        });
+            settings.put("admin_port", String.valueOf(freePort()));
+            nodes.put(id, new Node(id, settings, new Listeners(protocols, settings), folder));
+        }
+        String voters = nodes.keySet().stream().map(id -> id + "@127.0.0.1:" + nodes.get(id).listeners.raftPort).collect(joining(","));
+        nodes.values().forEach(node -> node.settings.put("controller.quorum.voters", voters));
     }
 
-    /** Returns the first of a node's ports: for clients, for Raft, and for the admin API. */
-    private static int freePorts() {
-        for (int tried = 0; tried < PORTS; tried += PORTS_OF_NODE) {
-            int first = Integer.getInteger("port") + portsUsed % PORTS;
-            portsUsed += PORTS_OF_NODE;
-            if (IntStream.range(first, first + PORTS_OF_NODE).allMatch(Cluster::isFree)) {
-                return first;
+    private static String text(Object setting) {
+        if (setting instanceof List<?> items) {
+            return items.stream().map(Object::toString).collect(joining(","));
+        }
+        return setting instanceof Password secret ? secret.value() : setting.toString();
+    }
+
+    public static int freePort() {
+        for (int tried = 0; tried < PORTS; tried++) {
+            int port = Integer.getInteger("port") + portsUsed++ % PORTS;
+            if (isFree(port)) {
+                return port;
             }
         }
         throw new IllegalStateException("no port is free; choose others with --first-port");
@@ -98,16 +98,19 @@ public class Cluster {
         }
     }
 
-    public static void start(scala.collection.Seq<KafkaConfig> configs, String listener) throws Exception {
+    public static void start(scala.collection.Seq<KafkaConfig> configs) throws Exception {
         var brokers = new TreeMap<Integer, Map<String, ?>>();
+        var protocols = new LinkedHashMap<String, String>();
         configs.foreach(config -> brokers.put(config.nodeId(), config.originals()));
-        plan(brokers, listener);
+        configs.head().dataPlaneListeners().foreach(listener -> protocols.put(listener.listener(), listener.securityProtocol().name));
+        plan(brokers, protocols);
         start();
     }
 
-    public static void stop() throws InterruptedException {
+    public static void stop() throws Exception {
         for (Node node : nodes.values()) {
             node.kill();
+            node.listeners.close();
         }
         nodes.clear();
     }
@@ -118,6 +121,10 @@ public class Cluster {
 
     public static Map<String, Uuid> topicIds() {
         return new Metadata(running().get(0)).topicNamesToIds();
+    }
+
+    public static Map<Uuid, String> topicNames() {
+        return topicIds().entrySet().stream().collect(toMap(Map.Entry::getValue, Map.Entry::getKey));
     }
 
     /** Waits until all running nodes describe the topics alike. */

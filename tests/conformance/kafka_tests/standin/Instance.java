@@ -4,7 +4,6 @@ import static java.util.stream.Collectors.joining;
 import static org.junit.jupiter.api.extension.ConditionEvaluationResult.disabled;
 import static org.junit.jupiter.api.extension.ConditionEvaluationResult.enabled;
 
-import java.util.Collection;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.List;
@@ -15,12 +14,7 @@ import java.util.TreeMap;
 import kafka.server.ControllerServer;
 import kafka.server.KafkaBroker;
 import org.apache.kafka.clients.consumer.GroupProtocol;
-import org.apache.kafka.common.acl.AccessControlEntry;
-import org.apache.kafka.common.acl.AclBinding;
-import org.apache.kafka.common.acl.AclBindingFilter;
 import org.apache.kafka.common.network.ListenerName;
-import org.apache.kafka.common.requests.DescribeAclsRequest;
-import org.apache.kafka.common.requests.DescribeAclsResponse;
 import org.apache.kafka.common.security.auth.SecurityProtocol;
 import org.apache.kafka.common.test.ClusterInstance;
 import org.apache.kafka.common.test.api.ClusterConfig;
@@ -40,6 +34,13 @@ import org.junit.jupiter.api.extension.ParameterResolver;
 public class Instance implements ClusterInstance, ExecutionCondition, BeforeEachCallback, AfterEachCallback, ParameterResolver {
     /** The clusters that the current test has had. Most tests ask for each twice: with and without separate controllers. */
     static final Set<List<Object>> tried = new HashSet<>();
+    /** The users and rules that tests expect of a cluster with SASL. */
+    private static final Map<String, String> LOGINS = Map.of(
+        "sasl.enabled.mechanisms", "PLAIN",
+        "listener.name.external.plain.sasl.jaas.config", "org.apache.kafka.common.security.plain.PlainLoginModule required"
+            + " user_plain-admin=\"plain-admin-secret\" user_plain-user1=\"plain-user1-secret\";",
+        "authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users", "User:plain-admin");
 
     private final ClusterConfig config;
     private final boolean isCombined;
@@ -56,21 +57,22 @@ public class Instance implements ClusterInstance, ExecutionCondition, BeforeEach
         if (hasOldFeature || config.metadataVersion().isLessThan(MetadataVersion.LATEST_PRODUCTION)) {
             return disabled("needs an older feature level of Kafka");
         }
-        if (config.brokerSecurityProtocol() != SecurityProtocol.PLAINTEXT) {
-            return disabled("the stand-in has no listener with SASL or TLS");
+        if (config.brokerSecurityProtocol().name.contains("SSL")) {
+            return disabled("the stand-in makes no certificates");
         }
-        boolean isNew = tried.add(List.of(config.numBrokers(), config.serverProperties(), config.perServerOverrideProperties()));
+        boolean isNew = tried.add(List.of(config.numBrokers(), config.brokerSecurityProtocol(), config.serverProperties(), config.perServerOverrideProperties()));
         return isNew ? enabled("") : disabled("repeats a cluster");
     }
 
     public void beforeEach(ExtensionContext context) throws Exception {
         var brokers = new TreeMap<Integer, Map<String, ?>>();
         for (int id = 0; id < config.numBrokers(); id++) {
-            var settings = new HashMap<>(config.serverProperties());
+            var settings = new HashMap<>(config.brokerSecurityProtocol() == SecurityProtocol.SASL_PLAINTEXT ? LOGINS : Map.of());
+            settings.putAll(config.serverProperties());
             settings.putAll(config.perServerOverrideProperties().getOrDefault(id, Map.of()));
             brokers.put(id, settings);
         }
-        Cluster.plan(brokers, clientListener().value());
+        Cluster.plan(brokers, Map.of(clientListener().value(), config.brokerSecurityProtocol().name));
         if (config.isAutoStart()) {
             start();
         }
@@ -107,7 +109,7 @@ public class Instance implements ClusterInstance, ExecutionCondition, BeforeEach
     }
 
     public String bootstrapServers() {
-        return Cluster.nodes.values().stream().map(node -> "localhost:" + node.port).collect(joining(","));
+        return Cluster.nodes.values().stream().map(node -> "localhost:" + node.boundPort(clientListener())).collect(joining(","));
     }
 
     public void restartBroker(int id, Map<String, Object> changes) {
@@ -122,16 +124,6 @@ public class Instance implements ClusterInstance, ExecutionCondition, BeforeEach
 
     public void waitTopicDeletion(String topic) {
         Assertions.assertDoesNotThrow(() -> Cluster.awaitDeletion(topic));
-    }
-
-    public void waitAcls(AclBindingFilter filter, Collection<AccessControlEntry> entries) {
-        for (Node node : Cluster.running()) {
-            Assertions.assertDoesNotThrow(() -> Cluster.await("the ACLs " + entries, () -> {
-                var answer = (DescribeAclsResponse) node.ask(new DescribeAclsRequest.Builder(filter).build()).orElseThrow();
-                var found = DescribeAclsResponse.aclBindings(answer.acls()).stream().map(AclBinding::entry).toList();
-                return Set.copyOf(found).equals(Set.copyOf(entries));
-            }));
-        }
     }
 
     public boolean started() { return started; }

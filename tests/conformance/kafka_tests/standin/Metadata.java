@@ -49,7 +49,8 @@ public record Metadata(Node node) {
     }
 
     public List<org.apache.kafka.common.Node> getAliveBrokerNodes(ListenerName listener) {
-        return node.metadata(List.of()).map(answer -> List.copyOf(answer.brokers())).orElse(List.of());
+        var brokers = node.metadata(List.of()).map(answer -> answer.brokers()).orElse(List.of());
+        return brokers.stream().map(one -> new org.apache.kafka.common.Node(one.id(), one.host(), Cluster.broker(one.id()).boundPort(listener), one.rack())).toList();
     }
 
     public Optional<org.apache.kafka.common.Node> getAliveBrokerNode(int id, ListenerName listener) {
@@ -57,7 +58,7 @@ public record Metadata(Node node) {
     }
 
     public boolean hasAliveBroker(int id) {
-        return getAliveBrokerNode(id, null).isPresent();
+        return node.metadata(List.of()).filter(answer -> answer.brokersById().containsKey(id)).isPresent();
     }
 
     private static boolean isSettled(MetadataResponsePartition partition) {

@@ -1,9 +1,7 @@
 package standin;
 
-import java.io.DataInputStream;
 import java.io.IOException;
 import java.net.Socket;
-import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -15,28 +13,32 @@ import kafka.network.SocketServer;
 import kafka.server.BrokerServer;
 import kafka.server.KafkaApis;
 import kafka.server.KafkaConfig;
+import org.apache.kafka.common.internals.Plugin;
 import org.apache.kafka.common.message.MetadataResponseData.MetadataResponseTopic;
 import org.apache.kafka.common.network.ListenerName;
 import org.apache.kafka.common.requests.AbstractRequest;
 import org.apache.kafka.common.requests.AbstractResponse;
 import org.apache.kafka.common.requests.MetadataRequest;
 import org.apache.kafka.common.requests.MetadataResponse;
-import org.apache.kafka.common.requests.RequestHeader;
 import org.apache.kafka.coordinator.group.GroupCoordinator;
 import org.apache.kafka.metadata.BrokerState;
 import org.apache.kafka.metadata.KRaftMetadataCache;
+import org.apache.kafka.server.authorizer.Authorizer;
 
 /** One process of Chronik. Its public methods are those of Kafka's broker and its parts that need no internals. */
 public class Node {
-    final int port;
-    final Properties settings = new Properties();
+    private static final String JAAS_FILE = "java.security.auth.login.config";
+
+    final Properties settings;
+    final Listeners listeners;
     final BrokerServer broker = StandIn.of(BrokerServer.class, this);
     private final Path file;
     private final Path log;
     private volatile Process process;
 
-    Node(int id, int port, Path folder) {
-        this.port = port;
+    Node(int id, Properties settings, Listeners listeners, Path folder) {
+        this.settings = settings;
+        this.listeners = listeners;
         file = folder.resolve(id + ".properties");
         log = folder.resolve(id + ".log");
     }
@@ -47,6 +49,10 @@ public class Node {
         }
         String module = "tests.conformance.kafka_tests.node";
         var command = new ProcessBuilder(System.getProperty("python"), "-S", "-m", module, System.getProperty("forks"), file.toString());
+        String jaasFile = System.getProperty(JAAS_FILE);
+        if (jaasFile != null && Files.exists(Path.of(jaasFile))) {
+            command.environment().put("KAFKA_OPTS", "-D" + JAAS_FILE + "=" + jaasFile);
+        }
         process = command.redirectErrorStream(true).redirectOutput(ProcessBuilder.Redirect.appendTo(log.toFile())).start();
     }
 
@@ -67,13 +73,12 @@ public class Node {
 
     /** Sends one request. The result is empty if the node does not answer. */
     Optional<AbstractResponse> ask(AbstractRequest request) {
-        var header = new RequestHeader(request.apiKey(), request.version(), "stand-in", 1);
-        ByteBuffer body = request.serializeWithHeader(header);
-        try (var socket = new Socket("127.0.0.1", port)) {
+        try (var socket = new Socket("127.0.0.1", listeners.ownPort)) {
             socket.setSoTimeout(20_000);
-            socket.getOutputStream().write(ByteBuffer.allocate(4 + body.remaining()).putInt(body.remaining()).put(body).array());
-            var input = new DataInputStream(socket.getInputStream());
-            return Optional.of(AbstractResponse.parseResponse(ByteBuffer.wrap(input.readNBytes(input.readInt())), header));
+            if (listeners.ownUser != null) {
+                Wire.logIn(socket, listeners.ownUser);
+            }
+            return Optional.of(Wire.exchange(socket, request));
         } catch (IOException unreachable) {
             return Optional.empty();
         }
@@ -132,7 +137,7 @@ public class Node {
     }
 
     public int boundPort(ListenerName listener) {
-        return port;
+        return listeners.ports.get(listener.value());
     }
 
     public SocketServer socketServer() {
@@ -152,7 +157,8 @@ public class Node {
     }
 
     public scala.Option<?> authorizerPlugin() {
-        return scala.Option.empty();
+        var authorizer = StandIn.of(Authorizer.class, new Acls(this));
+        return scala.Option.apply(Plugin.wrapInstance(authorizer, null, "authorizer.class.name"));
     }
 
     public boolean isConsumerGroupProtocolEnabled() {

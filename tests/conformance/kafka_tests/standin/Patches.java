@@ -22,14 +22,16 @@ public class Patches {
         replace(quorum, "controllerServer", "throw standin.StandIn.needsInternals(\"ControllerServer\");");
 
         CtClass harness = pool.get("kafka.integration.KafkaServerTestHarness");
-        harness.getDeclaredMethod("createBrokers").insertBefore("standin.Cluster.start(configs(), listenerName().value());");
+        harness.getDeclaredMethod("createBrokers").insertBefore("standin.Cluster.start(configs()); addFormatterSettings(new standin.Users());");
         replace(harness, "tearDown", "standin.Cluster.stop();");
         replace(harness, "ensureConsistentKRaftMetadata", "standin.Cluster.awaitAgreement();");
-        String topicIds = "scala.jdk.javaapi.CollectionConverters.asScala(standin.Cluster.topicIds())";
-        replace(harness, "getTopicIds", "return scala.collection.immutable.Map$.MODULE$.from(" + topicIds + ");");
+        String scalaMap = "return scala.collection.immutable.Map$.MODULE$.from(scala.jdk.javaapi.CollectionConverters.asScala(%s));";
+        replace(harness, "getTopicIds", scalaMap.formatted("standin.Cluster.topicIds()"));
+        replace(harness, "getTopicNames", scalaMap.formatted("standin.Cluster.topicNames()"));
 
         CtClass utilities = pool.get("kafka.utils.TestUtils$");
         replace(utilities, "ensureConsistentKRaftMetadata", "standin.Cluster.awaitAgreement();");
+        replace(utilities, "IncorrectBrokerPort", "return standin.Cluster.freePort();");
         replace(utilities, "waitUntilLeaderIsKnown", "return standin.Cluster.awaitLeader($2);");
         replace(utilities, "createOffsetsTopicWithAdmin", "standin.Cluster.createOffsetsTopic(); return null;");
 
@@ -37,7 +39,11 @@ public class Patches {
         replace(requests, "getTopicIds", "return standin.Cluster.topicIds();");
         replace(requests, "isUnstableApiEnabled", "return false;");
 
-        for (CtClass changed : new CtClass[] {context, quorum, harness, utilities, requests}) {
+        // Tests with SASL load this class, whose libraries only Kerberos needs.
+        CtClass kerberos = pool.makeClass("org.apache.kafka.security.minikdc.MiniKdc");
+        kerberos.addMethod(CtMethod.make("public static java.util.Properties createConfig() { return null; }", kerberos));
+
+        for (CtClass changed : new CtClass[] {context, quorum, harness, utilities, requests, kerberos}) {
             changed.writeFile(arguments[0]);
         }
     }

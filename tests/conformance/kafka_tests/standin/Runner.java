@@ -21,6 +21,9 @@ import org.junit.platform.launcher.core.LauncherFactory;
  * Without arguments, runs the test of each id on standard input, and prints its outcome and a message. Tabs separate the fields.
  */
 public class Runner implements TestExecutionListener {
+    /** A test that connects to a fixed address of a private network, which may be somebody's host. */
+    private static final String NEVER_RUN = "testAdminClientHandlingBadIPWithoutTimeout";
+
     private String failure;
     private String skipped = "has no variant";
     private boolean hasPassed;
@@ -44,7 +47,7 @@ public class Runner implements TestExecutionListener {
 
     private static void list(TestPlan plan, PrintStream answers) {
         for (TestIdentifier test : plan.getDescendants(plan.getRoots().iterator().next())) {
-            if (test.getSource().orElse(null) instanceof MethodSource source && needsCluster(source)) {
+            if (test.getSource().orElse(null) instanceof MethodSource source && needsCluster(source) && !source.getMethodName().equals(NEVER_RUN)) {
                 answers.println(source.getJavaClass().getSimpleName() + "." + source.getMethodName() + "\t" + test.getUniqueId());
             }
         }
