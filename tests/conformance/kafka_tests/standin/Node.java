@@ -18,8 +18,13 @@ import org.apache.kafka.common.message.MetadataResponseData.MetadataResponseTopi
 import org.apache.kafka.common.network.ListenerName;
 import org.apache.kafka.common.requests.AbstractRequest;
 import org.apache.kafka.common.requests.AbstractResponse;
+import org.apache.kafka.common.requests.DescribeDelegationTokenRequest;
+import org.apache.kafka.common.requests.DescribeDelegationTokenResponse;
 import org.apache.kafka.common.requests.MetadataRequest;
 import org.apache.kafka.common.requests.MetadataResponse;
+import org.apache.kafka.common.security.token.delegation.DelegationToken;
+import org.apache.kafka.common.security.token.delegation.TokenInformation;
+import org.apache.kafka.common.security.token.delegation.internals.DelegationTokenCache;
 import org.apache.kafka.coordinator.group.GroupCoordinator;
 import org.apache.kafka.metadata.BrokerState;
 import org.apache.kafka.metadata.KRaftMetadataCache;
@@ -159,6 +164,15 @@ public class Node {
     public scala.Option<?> authorizerPlugin() {
         var authorizer = StandIn.of(Authorizer.class, new Acls(this));
         return scala.Option.apply(Plugin.wrapInstance(authorizer, null, "authorizer.class.name"));
+    }
+
+    public DelegationTokenCache tokenCache() {
+        return StandIn.of(DelegationTokenCache.class, this);
+    }
+
+    public List<TokenInformation> tokens() {
+        var response = (DescribeDelegationTokenResponse) ask(new DescribeDelegationTokenRequest.Builder(null).build()).orElseThrow();
+        return response.tokens().stream().map(DelegationToken::tokenInfo).toList();
     }
 
     public boolean isConsumerGroupProtocolEnabled() {
