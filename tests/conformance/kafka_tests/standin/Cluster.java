@@ -22,6 +22,8 @@ import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.config.types.Password;
 import org.apache.kafka.common.message.FindCoordinatorRequestData;
 import org.apache.kafka.common.requests.FindCoordinatorRequest;
+import org.apache.kafka.metadata.LeaderAndIsr;
+import scala.Option;
 
 /** The nodes of the running test. Each is a broker and a controller. Patches.java directs Kafka's helpers to the public methods. */
 public class Cluster {
@@ -136,11 +138,27 @@ public class Cluster {
         await("the deletion of " + topic, () -> running().stream().allMatch(node -> node.topic(topic).isEmpty()));
     }
 
-    public static int awaitLeader(TopicPartition partition) throws Exception {
-        var metadata = new Metadata(running().get(0));
-        Callable<Integer> leader = () -> metadata.getLeaderAndIsr(partition.topic(), partition.partition()).map(one -> one.leader()).orElse(-1);
-        await("a leader of " + partition, () -> leader.call() >= 0);
-        return leader.call();
+    /** Waits until all running nodes name the same leader of a partition. It must be `expected`, and not `old`, if those are given. */
+    public static int awaitLeader(TopicPartition partition, Option<Integer> old, Option<Integer> expected) throws Exception {
+        await("a leader of " + partition, () -> {
+            var leaders = running().stream().map(node -> leaderAndIsr(node, partition).leader()).distinct().toList();
+            int leader = leaders.get(0);
+            return leaders.size() == 1 && leader >= 0 && !old.contains(leader) && (expected.isEmpty() || expected.contains(leader));
+        });
+        return leaderAndIsr(running().get(0), partition).leader();
+    }
+
+    public static int leaderEpoch(int id, TopicPartition partition) {
+        return leaderAndIsr(nodes.get(id), partition).leaderEpoch();
+    }
+
+    public static int runningFollower(TopicPartition partition) {
+        LeaderAndIsr state = leaderAndIsr(running().get(0), partition);
+        return state.isr().stream().filter(id -> id != state.leader() && !nodes.get(id).isShutdown()).findFirst().orElseThrow();
+    }
+
+    private static LeaderAndIsr leaderAndIsr(Node node, TopicPartition partition) {
+        return new Metadata(node).getLeaderAndIsr(partition.topic(), partition.partition()).orElse(new LeaderAndIsr(-1, List.of()));
     }
 
     /** Has the topic created as a client would: by a search for a coordinator. */

@@ -32,7 +32,10 @@ public class Patches {
         CtClass utilities = pool.get("kafka.utils.TestUtils$");
         replace(utilities, "ensureConsistentKRaftMetadata", "standin.Cluster.awaitAgreement();");
         replace(utilities, "IncorrectBrokerPort", "return standin.Cluster.freePort();");
-        replace(utilities, "waitUntilLeaderIsKnown", "return standin.Cluster.awaitLeader($2);");
+        replace(utilities, "waitUntilLeaderIsKnown", "return standin.Cluster.awaitLeader($2, scala.Option.empty(), scala.Option.empty());");
+        replace(utilities, "awaitLeaderChange", "return standin.Cluster.awaitLeader($2, $3, $4);");
+        replace(utilities, "findLeaderEpoch", "return standin.Cluster.leaderEpoch($1, $2);");
+        replace(utilities, "findFollowerId", "return standin.Cluster.runningFollower($1);");
         replace(utilities, "createOffsetsTopicWithAdmin", "standin.Cluster.createOffsetsTopic(); return null;");
 
         CtClass requests = pool.get("kafka.server.GroupCoordinatorBaseRequestTest");
