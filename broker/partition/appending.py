@@ -503,11 +503,13 @@ class Appender:
 
     def tick(self, now_ms: int, producers_max: int) -> bool:
         """Note which producers are unused, and on the leader propose their expiry. Returns whether any are due."""
+        expiration_ms = self.config.producer_id_expiration_ms
+        interval_ms = min(expiration_ms, self.config.producer_id_check_interval_ms)
         if not self.leading:
-            self._expiry.watch(now_ms, self._producers.applied, self.config.producer_id_expiration_ms)
+            self._expiry.watch(now_ms, self._producers.applied, interval_ms)
             return False
         self._maybe_drop_refused()
-        self._expired = self._expiry.due(now_ms, self._producers.applied, self.config.producer_id_expiration_ms, producers_max)
+        self._expired = self._expiry.due(now_ms, self._producers.applied, expiration_ms, producers_max, interval_ms)
         if self._expired:
             self._commands.propose(self._make_expiry)
         return bool(self._expired)

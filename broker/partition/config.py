@@ -53,6 +53,7 @@ class TopicConfig:
     timestamp_after_max_ms: int = 3_600_000
     replica_lag_time_max_ms: int = 30_000
     producer_id_expiration_ms: int = 86_400_000
+    producer_id_check_interval_ms: int = 600_000
     throttled_leaders: frozenset[str] = frozenset()
     throttled_followers: frozenset[str] = frozenset()
     max_record_bytes: int = ANY_RECORD_BYTES  # decompressed, in a compressed batch
@@ -108,6 +109,7 @@ class TopicConfig:
             timestamp_after_max_ms=source.number("message.timestamp.after.max.ms", 3_600_000, 0, _LONG_MAX),
             replica_lag_time_max_ms=source.number("replica.lag.time.max.ms", 30_000, 1, _LONG_MAX),
             producer_id_expiration_ms=source.number("producer.id.expiration.ms", 86_400_000, 1, _LONG_MAX),
+            producer_id_check_interval_ms=source.number("producer.id.expiration.check.interval.ms", 600_000, 1, _LONG_MAX),
             tiered=source.text("remote.storage.enable", "").lower() == "true",
             uploads_paused=source.text("remote.log.copy.disable", "").lower() == "true",
             delete_on_disable=source.text("remote.log.delete.on.disable", "").lower() == "true",

@@ -41,19 +41,19 @@ class ProducerExpiry:
     def check_soon(self) -> None:
         self._checked_at_ms = -1
 
-    def watch(self, now_ms: int, known: dict[int, ProducerEntry], expiration_ms: int) -> bool:
+    def watch(self, now_ms: int, known: dict[int, ProducerEntry], interval_ms: int) -> bool:
         """Note the last offsets of the applied producers, at most once per interval. Return whether it was time for that."""
-        if self._checked_at_ms >= 0 and now_ms - self._checked_at_ms < min(CHECK_INTERVAL_MS, expiration_ms):
+        if self._checked_at_ms >= 0 and now_ms - self._checked_at_ms < min(CHECK_INTERVAL_MS, interval_ms):
             return False
         self._checked_at_ms = now_ms
         self._seen_at_ms = {entry.last_offset: self._seen_at_ms.get(entry.last_offset, now_ms) for entry in known.values()}
         return True
 
-    def due(self, now_ms: int, known: dict[int, ProducerEntry], expiration_ms: int, producers_max: int) -> dict[int, int]:
+    def due(self, now_ms: int, known: dict[int, ProducerEntry], expiration_ms: int, producers_max: int, interval_ms: int) -> dict[int, int]:
         """Return the producers to expire with their last offsets, at most once per interval unless there are more than `producers_max`."""
         if len(known) > producers_max:
             self.check_soon()
-        if not self.watch(now_ms, known, expiration_ms):
+        if not self.watch(now_ms, known, interval_ms):
             return {}
         expired = [producer_id for producer_id, entry in known.items() if now_ms - self._seen_at_ms[entry.last_offset] >= expiration_ms]
         if len(known) - len(expired) > producers_max:

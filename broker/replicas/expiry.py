@@ -20,11 +20,12 @@ SWEEP_MS = 10_000
 class ProducerSweep:
     """One per node."""
 
-    __slots__ = ("_due", "_next_ms", "_partitions", "_producers_max")
+    __slots__ = ("_due", "_interval_ms", "_next_ms", "_partitions", "_producers_max")
 
-    def __init__(self, partitions: Mapping[GroupId, Partition], budget_bytes: int = UNBOUNDED_BYTES) -> None:
+    def __init__(self, partitions: Mapping[GroupId, Partition], budget_bytes: int = UNBOUNDED_BYTES, interval_ms: int = SWEEP_MS) -> None:
         """Like other stored state, the producers get half the size of the memory budget."""
         self._producers_max = min(NODE_PRODUCERS_MAX, budget_bytes // 2 // PRODUCER_BYTES)
+        self._interval_ms = min(SWEEP_MS, interval_ms)
         self._partitions = partitions
         self._due: dict[GroupId, None] = {}
         self._next_ms = 0
@@ -36,7 +37,7 @@ class ProducerSweep:
         """A job of `Housekeeping`."""
         if now_ms < self._next_ms:
             return
-        self._next_ms = now_ms + SWEEP_MS
+        self._next_ms = now_ms + self._interval_ms
         partitions = [partition for group_id in self._due if (partition := self._partitions.get(group_id)) is not None]
         self._due = dict.fromkeys(partition.group_id for partition in partitions)  # after an error, the rest is still due
         share = fair_share([len(partition.producers.applied) for partition in partitions], self._producers_max)

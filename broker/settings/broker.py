@@ -252,7 +252,14 @@ _FETCH_AND_PRODUCERS = (
     _dynamic(
         "producer.id.expiration.ms", _T.INT, "86400000", "State of a producer id is removed after this time without records.", _POSITIVE, acts=True
     ),
-    _static("producer.id.expiration.check.interval.ms", _T.INT, "600000", "Interval of the check for expired producer ids.", _POSITIVE),
+    _static(
+        "producer.id.expiration.check.interval.ms",
+        _T.INT,
+        "600000",
+        "Interval of the check for expired producer ids; more than 10 minutes acts as 10 minutes.",
+        _POSITIVE,
+        acts=True,
+    ),
     _static("quota.window.num", _T.INT, "11", "A client may use its quota for so many windows, less one, at once.", _POSITIVE, acts=True),
     _static("quota.window.size.seconds", _T.INT, "1", "Duration of one window for quotas.", _POSITIVE, acts=True),
 )
@@ -287,6 +294,22 @@ _COORDINATORS = (
     _static("transaction.state.log.min.isr", _T.INT, "2", "min.insync.replicas of __transaction_state.", _POSITIVE, acts=True),
     _static("transaction.state.log.segment.bytes", _T.INT, "104857600", "Segment size of __transaction_state.", _POSITIVE, acts=True),
     _static("transaction.max.timeout.ms", _T.INT, "900000", "Maximum timeout of a transaction.", _POSITIVE, acts=True),
+    _static(
+        "transaction.abort.timed.out.transaction.cleanup.interval.ms",
+        _T.INT,
+        "10000",
+        "Interval of the check for transactions that have timed out; it acts as at least 100 ms and at most a second.",
+        _POSITIVE,
+        acts=True,
+    ),
+    _static(
+        "transaction.remove.expired.transaction.cleanup.interval.ms",
+        _T.INT,
+        "3600000",
+        "Interval of the check for expired transactional ids; more than a minute acts as a minute.",
+        _POSITIVE,
+        acts=True,
+    ),
     _static("transactional.id.expiration.ms", _T.INT, "604800000", "An unused transactional id is removed after this time.", _POSITIVE, acts=True),
     _dynamic(
         "transaction.partition.verification.enable",

@@ -141,7 +141,8 @@ _OWN_SETTINGS = """
     broker.rack queued.max.request.bytes max.incremental.fetch.session.cache.slots group.share.max.share.sessions
     max.connections max.connections.per.ip max.connections.per.ip.overrides connections.max.idle.ms connection.failed.authentication.delay.ms
     log.cleaner.backoff.ms log.cleaner.dedupe.buffer.size log.cleaner.io.max.bytes.per.second
-    leader.replication.throttled.rate follower.replication.throttled.rate
+    leader.replication.throttled.rate follower.replication.throttled.rate producer.id.expiration.check.interval.ms
+    transaction.abort.timed.out.transaction.cleanup.interval.ms transaction.remove.expired.transaction.cleanup.interval.ms
 """
 _OWN_KEYS = """
     kafka_host kafka_port shared_port advertised_host advertised_port admin_host admin_port services_host

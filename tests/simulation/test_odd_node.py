@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def _transactional_ids_expire_soon(monkeypatch):
-    monkeypatch.setattr("broker.coordinator.transactions.service.EXPIRY_TICKS", 1)
+    monkeypatch.setattr("broker.coordinator.transactions.service.EXPIRY_INTERVAL_MS_MAX", 1_000)
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))

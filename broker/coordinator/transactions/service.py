@@ -30,9 +30,10 @@ from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
 MARKERS_WAIT_MS = 200
-TICK_MS = 1_000
-EXPIRY_TICKS = 60
-ROOM_TICKS = 5
+TICK_MS_MIN = 100
+TICK_MS_MAX = 1_000
+EXPIRY_INTERVAL_MS_MAX = 60_000
+ROOM_INTERVAL_MS = 5_000
 
 Run = Callable[[TransactionMachine, int], Outcome[Answer]]
 """(machine, new producer id or -1) -> outcome of the operation."""
@@ -60,6 +61,8 @@ class TransactionService:
         self._leaders: dict[int, Leader] = {}
         self._running = False
         self._ticks = 0
+        timeouts_interval_ms = int_setting(parts.settings, "transaction.abort.timed.out.transaction.cleanup.interval.ms")
+        self._tick_ms = max(TICK_MS_MIN, min(timeouts_interval_ms, TICK_MS_MAX))
         self._first_new_id = 0  # lower producer ids were reserved before this process began to serve
         self._opening: Leader | None = None
         self.receiver = receiver
@@ -95,7 +98,7 @@ class TransactionService:
     def start(self) -> None:
         self._running = True
         self._first_new_id = self._parts.sender.image().next_producer_id
-        self._clock.call_later(TICK_MS, self._tick)
+        self._clock.call_later(self._tick_ms, self._tick)
 
     def stop(self) -> None:
         self._running = False
@@ -103,17 +106,22 @@ class TransactionService:
     def _tick(self) -> None:
         if not self._running:
             return
-        self._clock.call_later(TICK_MS, self._tick)  # first, so that an error below does not stop the timer
+        self._clock.call_later(self._tick_ms, self._tick)  # first, so that an error below does not stop the timer
         self._ticks += 1
         expiration_ms = int_setting(self._parts.settings, "transactional.id.expiration.ms")
         leaders = self._leading_here()
         passed_ms = (self._parts.passed_ms or self._parts.wall_time_ms)()
         run_steps(self._abort_all(leaders, passed_ms), self._clock.call_soon)
-        if self._ticks % EXPIRY_TICKS == 0:
+        expiry_interval_ms = int_setting(self._parts.settings, "transaction.remove.expired.transaction.cleanup.interval.ms")
+        if self._is_due(min(expiry_interval_ms, EXPIRY_INTERVAL_MS_MAX)):
             for leader in leaders:
                 leader.expire(passed_ms - expiration_ms)
-        if self._ticks % ROOM_TICKS == 0:
+        if self._is_due(ROOM_INTERVAL_MS):
             run_steps(self._make_room(leaders), self._clock.call_soon)
+
+    def _is_due(self, interval_ms: int) -> bool:
+        """Return whether work with this interval belongs to the current tick."""
+        return self._ticks % max(1, interval_ms // self._tick_ms) == 0
 
     def _make_room(self, leaders: list[Leader]) -> Steps[None]:
         memory_bytes_max = self.coordinators.share_bytes() if leaders else 0

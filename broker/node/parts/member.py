@@ -170,7 +170,8 @@ class Member:
         self.replaced = ReplacedTopics(*coordinators, self.shares.positions, self.replicas.by_id, base.image, peers, lambda: alive_nodes(self.driver))
         self.restores = self._restores(base, short_of_disk)
         self.scrubbing = _scrubbing(base)
-        self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes)
+        sweep_interval_ms = int_setting(base.settings, "producer.id.expiration.check.interval.ms")
+        self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes, sweep_interval_ms)
         self._housekeeping = self._periodic_work()
         self._serve_calls(base.links)
 

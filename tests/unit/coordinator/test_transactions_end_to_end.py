@@ -453,6 +453,30 @@ def test_all_idle_transactional_ids_expire_in_one_round(monkeypatch: pytest.Monk
     assert not machine.transactions
 
 
+def test_a_short_cleanup_interval_aborts_a_transaction_soon_after_its_timeout() -> None:
+    world = World(3, bumps=True, loss=0, settings={"transaction.abort.timed.out.transaction.cleanup.interval.ms": 200})
+    service = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader]
+    answers: list[Answer] = []
+    service.init_producer(TX, 300, None, answers.append)
+    world.clock.advance(100)
+    service.add_partitions(TX, (answers[0].producer_id, answers[0].epoch), [(DATA, 0)], answers.append)
+    world.clock.advance(250)
+    assert service.describe(TX).state is TransactionState.ONGOING
+    world.clock.advance(400)
+    assert service.describe(TX).state is not TransactionState.ONGOING
+
+
+def test_a_short_cleanup_interval_removes_an_id_soon_after_it_has_expired() -> None:
+    settings = {"transactional.id.expiration.ms": 5_000, "transaction.remove.expired.transaction.cleanup.interval.ms": 500}
+    world = World(3, bumps=True, loss=0, settings=settings)
+    service = world.services[world.replicated[TRANSACTIONS_TOPIC, 0].leader]
+    service.init_producer(TX, 60_000, None, lambda answer: None)
+    world.clock.advance(4_900)
+    assert len(service.list_transactions()) == 1
+    world.clock.advance(2_000)
+    assert service.list_transactions() == []
+
+
 def test_idle_transactional_id_expires() -> None:
     world = World(6, bumps=True, loss=0)
     client = Client(world)

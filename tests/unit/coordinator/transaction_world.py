@@ -146,12 +146,13 @@ class Replicated:
 class World:
     """`loss`: probability that a message between nodes, or its response, is lost. A lost message may still arrive late."""
 
-    def __init__(self, seed: int, bumps: bool, loss: float = 0.1) -> None:
+    def __init__(self, seed: int, bumps: bool, loss: float = 0.1, settings: dict[str, object] | None = None) -> None:
         self.random = Random(seed)
         self.clock = ManualClock()
         self.troubles = Troubles()
         self.bumps = bumps
         self.loss = loss
+        self.settings = settings or {}
         self.next_id = 100
         self.exists: bool | None = None  # the controller's response for topics that are not in the image
         topics = {
@@ -172,7 +173,7 @@ class World:
             self.send(node, to, method, payload, reply)
 
         sender = SenderParts(self.clock, self, lambda: self.image, send, lambda name, done: done(self.exists), self.troubles)
-        parts = ServiceParts(node, sender, lambda: self.clock.now_ms(), {}, self._allocate)
+        parts = ServiceParts(node, sender, lambda: self.clock.now_ms(), self.settings, self._allocate)
         return TransactionService(parts, MarkerReceiver(self.clock, lambda group: self.find(node, group)))
 
     def _allocate(self, done: Callable[[int | None], None]) -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from broker.partition import producers
 from broker.partition.api import AppendResult
+from broker.partition.config import TopicConfig
 from broker.partition.expiry import CHECK_INTERVAL_MS, ProducerExpiry, fair_share
 from broker.partition.producer_entry import ProducerEntry
 from chronik._kafka.errors import ErrorCode
@@ -196,9 +197,17 @@ def test_partitions_share_the_producers_of_a_node() -> None:
     assert fair_share([5, 500, 5, 300], 100) == 45
     expiry = ProducerExpiry()
     known = {number: ProducerEntry(0, (), number) for number in range(50)}
-    expiry.due(0, known, 1_000_000, 45)
+    expiry.due(0, known, 1_000_000, 45, CHECK_INTERVAL_MS)
     known |= {number: ProducerEntry(0, (), 50 + number) for number in range(40)}
-    assert sorted(expiry.due(10, known, 1_000_000, 45)) == list(range(40, 45)), "the longest unused"
+    assert sorted(expiry.due(10, known, 1_000_000, 45, CHECK_INTERVAL_MS)) == list(range(40, 45)), "the longest unused"
+
+
+@pytest.mark.parametrize(("settings", "expired_at_ms"), [({}, 10_000), ({"producer.id.expiration.check.interval.ms": 500}, 5_500)])
+def test_a_producer_expires_at_most_one_check_interval_late(leader: Replica, settings: dict[str, int], expired_at_ms: int) -> None:
+    leader.partition.configure(TopicConfig.parse({}, {"producer.id.expiration.ms": 5_000, **settings}))
+    leader.partition.tick(0)
+    leader.produce(idempotent(0))
+    assert next(now_ms for now_ms in range(500, 20_000, 500) if leader.partition.tick(now_ms)) == expired_at_ms
 
 
 def test_active_producer_does_not_expire(leader: Replica) -> None:

@@ -71,3 +71,10 @@ def test_a_small_memory_budget_lowers_the_limit_of_the_node() -> None:
     sweep.note_active(node.partitions.values())
     list(sweep.run(0))
     assert node.ticks == [(0, 5_000), (1, 5_000)]
+
+
+def test_a_short_check_interval_makes_sweeps_more_frequent() -> None:
+    node = Node(1)
+    node.sweep = ProducerSweep(node.partitions, interval_ms=500)
+    node.sweep.note_active(node.partitions.values())
+    assert [node.visited(now_ms) for now_ms in (0, 499, 500)] == [[0], [], [0]]
