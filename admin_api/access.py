@@ -23,7 +23,7 @@ from admin_api.view import ClusterView, Logins
 from broker.config import AdminConfig
 from broker.io import audit
 from broker.io.container import this_container
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._base.address import canonical_host
 
 TOKEN_PROTOCOL = "chronik.token."

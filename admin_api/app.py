@@ -41,7 +41,7 @@ from admin_api.users import user_routes
 from admin_api.view import ClusterDiagnostics, ClusterOperations, ClusterTasks, ClusterView
 from admin_api.workers import worker_routes
 from broker.config import AdminConfig
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.version import VERSION
 
 STATUS = {"not_found": 404, "invalid_request": 400, "no_leader": 503, "timeout": 504, "snapshot_failed": 503}

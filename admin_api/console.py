@@ -17,7 +17,7 @@ from admin_api.console_sessions import TICKET_LIFETIME_S, Sessions
 from admin_api.proxy import Proxy
 from admin_api.rules import CHANGE, OPEN, READ, needs
 from broker.io.container import this_container
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._base.address import canonical_host
 
 _STATUS = {"invalid_request": 400, "unauthorized": 401, "forbidden": 403}

@@ -11,7 +11,7 @@ from starlette.types import Scope
 
 from admin_api.access import Caller, Gate
 from broker.io import audit
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 
 LIFETIME_S = 12 * 3600
 RECHECK_S = 10

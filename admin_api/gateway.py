@@ -19,8 +19,8 @@ import msgspec
 from admin_api.handover import Handover
 from admin_api.view import GatewayHost
 from broker.io import audit, helper
-from broker.node.parts.refused import Refused
 from broker.partition.schemas import Question, Verdict
+from broker.refused import Refused
 from broker.security.caller import Caller
 from broker.serving.summary import summary
 from chronik import _processes as processes

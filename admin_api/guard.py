@@ -12,7 +12,7 @@ from admin_api.answers import error
 from admin_api.auditing import run_audited
 from admin_api.rules import READING, Rules, is_probe
 from broker.io import audit
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 
 STATUS = {"unauthorized": 401, "forbidden": 403}
 

@@ -15,7 +15,7 @@ from admin_api.job_models import JobIntent, JobPage, JobPlan, JobScope, JobSearc
 from admin_api.models import ErrorReport
 from admin_api.proxy import Proxy
 from admin_api.rules import AS_CLIENT, CHANGE_AS_CLIENT, needs
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._jobs.reports import JobLosses, JobOutcome, JobSummary, PauseOutcome
 
 

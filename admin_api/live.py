@@ -22,7 +22,7 @@ from admin_api.relay import detach
 from admin_api.rules import OPEN, needs
 from admin_api.view import ClusterView
 from broker.config import AdminConfig
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._base.address import host_of, join_address, split_address
 
 PATH = "/live"

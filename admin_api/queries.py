@@ -7,7 +7,7 @@ import inspect
 from fastapi import Request
 
 from admin_api.rules import READING
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 
 FILTERS = frozenset({"topic", "topics", "partition", "group", "node", "node_id", "name", "state", "status", "filter", "limit"})
 """A route without parameters ignores other names, such as those that defeat caches."""

@@ -11,7 +11,7 @@ from admin_api.gateway import Gateway
 from admin_api.view import ClusterView
 from broker.config import AdminConfig
 from broker.io import audit
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.security.acls import ANONYMOUS
 from broker.security.caller import Caller
 

@@ -45,7 +45,7 @@ class ClusterMirrors(Protocol):
 
 
 class ClusterUsers(Protocol):
-    """`broker.node.administration.users` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.administration.users` implements it and describes the methods. They raise `broker.refused.Refused`."""
 
     def listed(self) -> Sequence[Json]: ...
 
@@ -55,7 +55,7 @@ class ClusterUsers(Protocol):
 
 
 class DeletedTopics(Protocol):
-    """`broker.node.administration.deleted_topics` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.administration.deleted_topics` implements it and describes the methods. They raise `broker.refused.Refused`."""
 
     def listed(self) -> Sequence[Json]: ...
 
@@ -63,7 +63,7 @@ class DeletedTopics(Protocol):
 
 
 class ClusterUpgrade(Protocol):
-    """`broker.node.administration.upgrade` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.administration.upgrade` implements it. The methods raise `broker.refused.Refused`."""
 
     def status(self) -> Json: ...
 
@@ -71,7 +71,7 @@ class ClusterUpgrade(Protocol):
 
 
 class RemoteStorage(Protocol):
-    """`broker.node.administration.remote` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.administration.remote` implements it. The methods raise `broker.refused.Refused`."""
 
     async def status(self) -> Json: ...
 
@@ -87,7 +87,7 @@ class RemoteStorage(Protocol):
 
 
 class TopicRestore(Protocol):
-    """`broker.node.administration.topic_restore` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.administration.topic_restore` implements it. The methods raise `broker.refused.Refused`."""
 
     async def topics(self, at_ms: int) -> Json: ...
 
@@ -110,7 +110,7 @@ class TopicRestore(Protocol):
 
 
 class PartRestore(Protocol):
-    """`broker.node.administration.part_restore` implements it. The methods raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.administration.part_restore` implements it. The methods raise `broker.refused.Refused`."""
 
     async def group(self, name: str, at_ms: int, allow_stale: bool, dry_run: bool) -> Json: ...
 
@@ -120,7 +120,7 @@ class PartRestore(Protocol):
 
 
 class ClusterOperations(Protocol):
-    """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
+    """Changes. `broker.node.administration.operations` implements it and describes the methods. They raise `broker.refused.Refused`."""
 
     @property
     def deleted_topics(self) -> DeletedTopics: ...
@@ -165,7 +165,7 @@ class ClusterOperations(Protocol):
 
 
 class ClusterTasks(Protocol):
-    """Long work. `broker.node.administration.movement` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
+    """Long work. `broker.node.administration.movement` implements it and describes the methods. They raise `broker.refused.Refused`."""
 
     async def decommission(self, node: int, dry_run: bool, plan: Sequence[Json] | None, at_a_time: int, bytes_per_second: int | None) -> Json: ...
 
@@ -198,7 +198,7 @@ class GatewayHost(Protocol):
 
 
 class ClusterDiagnostics(Protocol):
-    """`broker.node.administration.diagnostics` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.administration.diagnostics` implements it and describes the methods. They raise `broker.refused.Refused`."""
 
     @property
     def gateway(self) -> GatewayHost: ...
@@ -225,7 +225,7 @@ class ClusterDiagnostics(Protocol):
 
 
 class Logins(Protocol):
-    """`broker.node.parts.http_access` implements it and describes the methods. They raise `broker.node.parts.refused.Refused`."""
+    """`broker.node.parts.http_access` implements it and describes the methods. They raise `broker.refused.Refused`."""
 
     async def log_in(self, login: str, proof: str) -> str: ...
 

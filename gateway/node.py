@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from admin_api.handover import Handover
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.security.acls import CLUSTER_NAME, OPERATIONS
 from broker.security.caller import Caller
 from chronik import _processes as processes

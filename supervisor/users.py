@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._kafka.security.acls import Operation
 from supervisor.supervisor import Supervisor
 

@@ -51,8 +51,8 @@ from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
 from broker.node.parts.progress import Progress
-from broker.node.parts.refused import Refused
 from broker.partition.api import Partitions
+from broker.refused import Refused
 from broker.replicas.commit_marks import CommitMarks, MarkFile, apply_marks
 from broker.replicas.housekeeping import Housekeeping
 from broker.replicas.loads import Loads

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from broker.backup.archive import BackupError, Damaged
 from broker.node.parts.member import Member
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.remote.bucket import BucketError, Readable
 
 _T = TypeVar("_T")

@@ -14,11 +14,11 @@ from typing import IO, Any
 
 from broker.config import NodeConfig
 from broker.io import helper
-from broker.node.health.problems import named
 from broker.node.parts.local_tasks import TaskState
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik import _processes as processes
 from chronik._base.address import host_of, join_address
+from chronik._values.count import named
 
 ARCHIVE = "diagnostics.tar.gz"
 

@@ -16,7 +16,7 @@ from broker.metadata.image import TopicImage, TrashedTopic
 from broker.metadata.operations.operations import EmptyTrash, RestoreTopic
 from broker.node.health.health import Health
 from broker.node.parts.base import NodeBase
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.settings import int_setting
 from broker.settings.broker import KEEP_DELETED
 from chronik._kafka.errors import ErrorCode, KafkaError

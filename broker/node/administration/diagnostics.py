@@ -17,8 +17,8 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import LocalTasks
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
-from broker.node.parts.refused import Refused
 from broker.node.parts.tracing import Wanted
+from broker.refused import Refused
 from raft.core.cluster_id import shown_id
 
 Json = Mapping[str, Any]

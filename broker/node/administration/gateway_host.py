@@ -18,7 +18,7 @@ from broker.node.parts.consumer_lag import GroupLag
 from broker.node.parts.http_access import HttpAccess
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.security.acls import OPERATIONS
 from broker.security.caller import Caller
 from chronik._kafka.security.acls import Resource

@@ -19,10 +19,10 @@ from broker.metadata.operations.reassignments import AlterReassignments, Reassig
 from broker.metadata.planning.redundancy import SAFE_REPLICAS, count_nodes, widened
 from broker.metadata.tasks import AT_A_TIME, running_task
 from broker.node.health.health import Health
-from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
 from broker.settings import int_setting
 from chronik._kafka.errors import KafkaError
+from chronik._values.count import named
 
 log = logging.getLogger("chronik_cluster")
 

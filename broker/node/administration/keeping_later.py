@@ -19,12 +19,12 @@ from broker.backup.restore.topic.saved_positions import SavedGroup
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_7, is_finalized, not_finalized_text
 from broker.metadata.records import Later, Seam
-from broker.node.health.problems import named
-from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
 from broker.partition.shares import Progress
+from broker.refused import Refused
 from broker.settings.share_groups import LETTERS
 from chronik._kafka.errors import KafkaError
+from chronik._values.count import named
 
 Json = Mapping[str, Any]
 _T = TypeVar("_T")

@@ -40,7 +40,7 @@ from broker.mirror.status import partitions_of, summary
 from broker.mirror.topic_patterns import WILDCARD_HINT, notes_on
 from broker.node.health.health import Health
 from broker.node.parts.base import NodeBase
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._base.address import split_address
 from chronik._kafka.errors import ErrorCode, KafkaError
 

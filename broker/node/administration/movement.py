@@ -22,14 +22,15 @@ from broker.metadata.records import PartitionMove
 from broker.metadata.tasks import AT_A_TIME, DECOMMISSION, REASSIGN, REBALANCE, RESTART, RESTORE, RUNNING, default_rate, progress_of
 from broker.node.administration.room import Room
 from broker.node.health.health import Health
-from broker.node.health.problems import named, nodes_text
+from broker.node.health.problems import nodes_text
 from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import TaskState
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.replicas.loads import Loads
 from chronik._base.correlation import id_of_task
 from chronik._base.place import advice_for
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._values.count import named
 from raft.core.replica_id import NO_NODE
 from wal.entry import META_GROUP
 

@@ -23,14 +23,14 @@ from broker.node.administration.transfers import Transfers
 from broker.node.administration.upgrade import Upgrade
 from broker.node.administration.users import Users
 from broker.node.health.health import Health
-from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
 from broker.node.parts.local_tasks import TaskState
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.replicas.group_views import CATCH_UP_ENTRIES
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._values.count import named
 from raft.core.core import Role
 from raft.core.replica_id import NO_NODE, node_of
 from wal.entry import META_GROUP, META_TOPIC, GroupId

@@ -25,8 +25,8 @@ from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
 from broker.node.administration.topic_restore import SCHEMAS_TOPIC
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
-from broker.node.parts.refused import Refused
 from broker.partition.positions import Stored
+from broker.refused import Refused
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Acl

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._base.place import advice_for, how_to_install
 from wal import system
 

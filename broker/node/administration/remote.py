@@ -15,7 +15,7 @@ from broker.node.parts.backups import METHOD_FAULTS, METHOD_NOW, METHOD_VERIFY, 
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.remote.bucket import BucketError
 from broker.remote.ownership import NotOwner
 from broker.tiering.inspection import METHOD_INSPECT

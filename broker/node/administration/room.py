@@ -29,9 +29,9 @@ from broker.node.health.health import Health
 from broker.node.health.problems import reserve_bytes
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
-from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
+from broker.refused import Refused
 from chronik._kafka.errors import KafkaError
 from chronik._values.size import size_text
 from wal.entry import META_GROUP, GroupId, group_id

@@ -20,7 +20,7 @@ from broker.node.health.health import Health
 from broker.node.health.problems import nodes_text
 from broker.node.health.replacement import FREE_SHARE_USED
 from broker.node.parts.base import NodeBase
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.settings import int_setting
 from broker.settings.broker import REBALANCE_AFTER
 from wal.troubles import UNTIL_CLEARED, Trouble

@@ -30,7 +30,7 @@ from broker.metadata.tasks import (
     running_task,
     step_of,
 )
-from broker.node.health.problems import named, partition_problems
+from broker.node.health.problems import partition_problems
 from broker.node.health.restart_watch import RestartWatch
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
@@ -38,6 +38,7 @@ from broker.node.parts.progress import Progress
 from broker.replicas.group_views import alive_nodes, view_of
 from chronik._base.correlation import correlated, id_of_task
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._values.count import named
 from raft.core.replica_id import node_of
 from wal.entry import META_GROUP
 

@@ -29,16 +29,16 @@ from broker.node.administration.keeping_later import GONE, Keeping, plan, previe
 from broker.node.administration.movement import CHANGE_TIMEOUT_MS, refusal
 from broker.node.administration.replacing import name_for_replaced, preview, replacement_effects
 from broker.node.administration.room import Room
-from broker.node.health.problems import named
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
-from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
+from broker.refused import Refused
 from broker.remote.bucket import Readable
 from broker.settings.broker import OPEN_WITHOUT_ACLS
 from broker.settings.share_groups import LETTERS, enables_letters
 from chronik._jobs.settings import SCHEDULE_PREFIX
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._values.count import named
 
 Json = Mapping[str, Any]
 

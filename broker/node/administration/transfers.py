@@ -11,7 +11,7 @@ from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.controller import sleep
 from broker.metadata.planning.reconciler import TransferLeader
 from broker.node.health.health import Health
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.replicas.leadership import Leadership
 from raft.api import Clock
 from raft.core.replica_id import NO_NODE

@@ -10,7 +10,7 @@ from broker.metadata.levels import AUTOMATIC_MAX, FEATURE_LEVEL, RELEASES, is_fi
 from broker.metadata.operations.upgrade import FinalizeUpgrade, check_finalizable, obstacles
 from broker.node.health.health import Health
 from broker.node.parts.base import NodeBase
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.version import VERSION
 from chronik._kafka.errors import ErrorCode, KafkaError
 

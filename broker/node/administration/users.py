@@ -7,7 +7,7 @@ from typing import Any
 
 from broker.metadata.records import CredentialChanged
 from broker.node.parts.base import NodeBase
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.credentials import Credential
 

@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator
 from heapq import nlargest
 
 from broker.node.health.differences import NOTICE
-from broker.node.health.problems import MIB, NAMES_MAX, Problem
+from broker.node.health.problems import MIB, Problem
 from broker.shares.retention.held import Held
+from chronik._values.count import NAMES_MAX
 from chronik._values.size import size_text
 
 NOTICED_BYTES_MIN = 16 * MIB

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime
 
 import msgspec
@@ -15,6 +15,7 @@ from broker.coordinator.transactions import machine as transactions
 from broker.metadata.image import MetadataImage
 from broker.metadata.leaders import LeaderTable
 from broker.node.health.disk_traffic import Written
+from chronik._values.count import NAMES_MAX, named
 from chronik._values.size import size_text
 from wal.entry import META_TOPIC
 from wal.troubles import Troubles
@@ -25,7 +26,6 @@ DISK_NEARLY_FULL_BYTES_MAX = 5 << 30
 INODES_NEARLY_OUT_MAX = 10_000
 NEIGHBOUR_BYTES_MIN = 100 * MIB
 """A slow disk needs a second for this much."""
-NAMES_MAX = 5
 FULL_SHARE = 0.99
 """A coordinator refuses what does not fit, so its state stays a little below its limit."""
 REPAIR = "start it; if its disk is lost, follow docs/operations/disk-lost.md"
@@ -55,12 +55,6 @@ def status_of(problems: Iterable[Problem]) -> str:
 
 def utc(wall_ms: int) -> str:
     return datetime.fromtimestamp(wall_ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-
-
-def named(names: Sequence[str]) -> str:
-    """The first names, and how many more there are."""
-    more = len(names) - NAMES_MAX
-    return ", ".join(names[:NAMES_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 def nodes_text(nodes: Collection[int]) -> str:

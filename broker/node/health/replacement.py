@@ -20,12 +20,13 @@ from broker.metadata.operations.operations import CancelTask, StartTask
 from broker.metadata.planning.replacement import plan_replacement, replicas_on
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, REPLACE, Step, default_rate, running_task, step_of
 from broker.node.health.disk_watch import DiskWatch
-from broker.node.health.problems import DEGRADED, Problem, named, nodes_text, reserve_bytes
+from broker.node.health.problems import DEGRADED, Problem, nodes_text, reserve_bytes
 from broker.node.parts.base import NodeBase
 from broker.replicas.group_views import alive_nodes
 from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
 from chronik._kafka.errors import KafkaError
+from chronik._values.count import named
 from raft.driver import Driver
 
 log = logging.getLogger("chronik_cluster")

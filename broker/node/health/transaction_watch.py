@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 from broker.coordinator.transactions.state import Transaction
 from broker.node.health.differences import NOTICE
-from broker.node.health.problems import DEGRADED, NAMES_MAX, Problem, named
+from broker.node.health.problems import DEGRADED, Problem
 from broker.partition.partition import Partition
 from broker.settings import int_setting
+from chronik._values.count import NAMES_MAX, named
 from wal.entry import GroupId
 
 CHECK_MS = 2_000

@@ -8,7 +8,8 @@ from broker.config import WORKER_STRIDE, Seed
 from broker.metadata.image import MetadataImage
 from broker.metadata.planning.redundancy import SAFE_REPLICAS
 from broker.metadata.tasks import drained_node
-from broker.node.health.problems import DEGRADED, Problem, named
+from broker.node.health.problems import DEGRADED, Problem
+from chronik._values.count import named
 from raft.core.core import RaftCore
 from raft.core.membership import decode
 from raft.core.replica_id import node_of

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from broker.config import PLAIN_LISTENER, ListenerConfig, NodeConfig
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.security.acls import ANONYMOUS, CLUSTER_NAME
 from broker.security.mechanism import Identity, LoginError, LoginUnavailableError
 from broker.security.principals import subject_of, user_of

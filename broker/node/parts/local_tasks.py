@@ -16,7 +16,7 @@ import msgspec
 
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, RUNNING
 from broker.node.parts.base import NodeBase
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._base.correlation import correlated, id_of_task
 
 log = logging.getLogger("chronik_cluster")

@@ -18,6 +18,7 @@ from broker.metadata.joining.identity import Identity
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.operations.mirrors import first_to_revert
+from broker.metadata.peers import Peers
 from broker.metadata.replication.group import MetaGroup, SnapshotLimits
 from broker.metadata.replication.membership import MetaMembers
 from broker.metadata.replication.snapshots import SnapshotFiles
@@ -72,7 +73,6 @@ from broker.settings import ORDINARY_MESSAGE_BYTES, int_setting
 from broker.settings.broker import KEEP_DELETED
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import Peers
 from broker.shares.service import ShareService
 from broker.tiering.inspection import METHOD_INSPECT, inspect
 from broker.tiering.reads import Reads

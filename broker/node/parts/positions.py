@@ -19,11 +19,11 @@ from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_6, is_finalized
+from broker.metadata.peers import PeerCall, Peers, called_back
 from broker.metadata.restores import is_whole
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.partition import Partition
 from broker.settings.share_groups import LETTERS
-from broker.shares.base.peers import PeerCall, Peers, called_back
 from broker.shares.operators.positions import Positions
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId

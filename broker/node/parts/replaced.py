@@ -17,12 +17,12 @@ from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTION
 from broker.coordinator.transactions.machine import TransactionMachine
 from broker.coordinator.transactions.state import TransactionState
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.peers import PeerCall, Peers, called_back
 from broker.metadata.records import Later
 from broker.partition.api import SLOW, ReadResult
 from broker.partition.copy_state import PROMOTED
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress
-from broker.shares.base.peers import PeerCall, Peers, called_back
 from broker.shares.operators.positions import Positions
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId

@@ -12,7 +12,7 @@ from broker.coordinator.runtime.coordinators import Coordinators
 from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
-from broker.shares.base.peers import Peers, called_back
+from broker.metadata.peers import Peers, called_back
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 R = TypeVar("R")

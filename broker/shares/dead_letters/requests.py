@@ -10,10 +10,10 @@ import msgspec
 from broker.metadata.image import TopicImage
 from broker.metadata.levels import RELEASE_0_6, RELEASE_0_7, check_finalized, is_finalized
 from broker.metadata.operations.controller import sleep
+from broker.metadata.peers import PeerCall, called_back
 from broker.partition.partition import Partition
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import PeerCall, called_back
 from broker.shares.base.topics import holds_letters, index_name, takes_letters
 from broker.shares.dead_letters.index import DeadLetterIndex
 from broker.shares.dead_letters.window import label_of

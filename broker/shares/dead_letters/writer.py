@@ -14,13 +14,13 @@ from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage
 from broker.metadata.operations.controller import sleep
 from broker.metadata.operations.operations import NewTopic
+from broker.metadata.peers import TIMEOUT_MS, PeerCall, called_back
 from broker.partition.api import AppendResult, ReadResult
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.settings.share_groups import TAKES_LETTERS
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import BLOCKED, EMPTIED, ShareContext
-from broker.shares.base.peers import TIMEOUT_MS, PeerCall, called_back
 from broker.shares.base.topics import takes_letters
 from broker.shares.dead_letters.batch import LETTERS_MAX, LetterBatch, Origin
 from broker.shares.delivery.queue import Queue

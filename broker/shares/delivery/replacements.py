@@ -13,9 +13,9 @@ from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_7, is_finalized
 from broker.metadata.operations.controller import sleep
+from broker.metadata.peers import PeerCall
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import PeerCall
 from broker.shares.delivery.queue import Queue
 from broker.shares.delivery.table import QueueTable
 from chronik._kafka.errors import KafkaError

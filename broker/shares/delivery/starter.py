@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 from broker.io.tasks import OneAtATime
 from broker.metadata.operations.controller import sleep
+from broker.metadata.peers import PeerCall, called_back
 from broker.partition.partition import Partition
 from broker.settings.share_groups import reset_duration_ms
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import BLOCKED, ShareContext
-from broker.shares.base.peers import PeerCall, called_back
 from broker.shares.base.topics import named_group
 from broker.shares.delivery.partition_queues import PartitionQueues
 from chronik._kafka.errors import KafkaError

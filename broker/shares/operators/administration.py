@@ -13,9 +13,9 @@ from contextlib import asynccontextmanager
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_7, check_finalized
+from broker.metadata.peers import called_back
 from broker.partition.shares import PackedProgress
 from broker.shares.base.cluster import Cluster
-from broker.shares.base.peers import called_back
 from broker.shares.operators.positions import Positions
 from broker.shares.operators.remains import GroupRemains
 from broker.shares.reports.position import Position

@@ -16,10 +16,10 @@ from broker.coordinator.groups.share.group import ShareGroup
 from broker.io.tasks import OneAtATime
 from broker.metadata.levels import RELEASE_0_7, is_finalized
 from broker.metadata.operations.controller import sleep
+from broker.metadata.peers import PeerCall
 from broker.settings import int_setting
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import DISPLACED, ShareContext
-from broker.shares.base.peers import PeerCall
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.delivery.table import QueueTable
 from broker.shares.operators.administration import ShareAdministration

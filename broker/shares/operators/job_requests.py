@@ -11,11 +11,11 @@ import msgspec
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_6, RELEASE_0_7, check_finalized, is_finalized
 from broker.metadata.operations.controller import sleep
+from broker.metadata.peers import TIMEOUT_MS, PeerCall, called_back
 from broker.partition.partition import Partition
 from broker.partition.shares import Progress
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import TIMEOUT_MS, PeerCall, called_back
 from broker.shares.base.reasons import LAST_FAILURE
 from broker.shares.delivery.queue import Queue
 from broker.shares.delivery.table import QueueTable

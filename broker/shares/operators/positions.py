@@ -14,11 +14,11 @@ import msgspec
 
 from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_7, is_finalized
+from broker.metadata.peers import PeerCall, Peers, called_back
 from broker.partition.partition import Partition
 from broker.partition.positions import Stored, reset_to
 from broker.partition.shares import LetterEvent, PackedProgress, Progress, Totals
 from broker.settings.share_groups import LETTERS
-from broker.shares.base.peers import PeerCall, Peers, called_back
 from broker.shares.base.topics import index_name, is_index
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.delivery.table import QueueTable

@@ -12,9 +12,9 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.levels import RELEASE_0_7, is_finalized
 from broker.metadata.operations.operations import ConfigOp
 from broker.metadata.operations.trash import UnsetTrashedConfig
+from broker.metadata.peers import TIMEOUT_MS
 from broker.settings.share_groups import TOPIC_GROUP
 from broker.shares.base.cluster import Cluster
-from broker.shares.base.peers import TIMEOUT_MS
 from broker.shares.reports.unread import deleted_topics_by_named_group, topics_by_named_group
 from chronik._jobs.limits import DECLARED
 from chronik._jobs.settings import PAUSED_TOPICS

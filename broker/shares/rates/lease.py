@@ -10,9 +10,9 @@ from collections.abc import Callable
 
 from broker.coordinator.groups.share.rate_limiter import PAUSE_MS_MAX, TokenGrant
 from broker.coordinator.groups.share.token_bucket import MARGIN, SAVED_MS
+from broker.metadata.peers import TIMEOUT_MS
 from broker.partition.partition import Partition
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import TIMEOUT_MS
 from broker.shares.rates.requests import AskForTokens, TokenRequest
 from chronik._jobs.limits import Rate
 from chronik._jobs.obstacles import Obstacle

@@ -8,9 +8,9 @@ import msgspec
 
 from broker.coordinator.groups.share.group import ShareGroup
 from broker.coordinator.groups.share.rate_limiter import PAUSE_MS_MIN, TokenGrant
+from broker.metadata.peers import PeerCall
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import PeerCall
 from chronik._kafka.errors import KafkaError
 
 

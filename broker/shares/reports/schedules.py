@@ -8,9 +8,9 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.metadata.image import TopicImage
+from broker.metadata.peers import PeerCall, Peers, called_back
 from broker.partition.api import ReadResult
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import PeerCall, Peers, called_back
 from broker.shares.delivery.table import QueueTable
 from chronik._jobs.schedules import State, newest_state
 from chronik._kafka.errors import KafkaError

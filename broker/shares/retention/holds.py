@@ -13,12 +13,12 @@ from functools import partial
 from broker.io.steps import LOOK, Steps
 from broker.io.tasks import OneAtATime
 from broker.metadata.levels import RELEASE_0_5, RELEASE_0_6, is_finalized
+from broker.metadata.peers import PeerCall
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.settings.share_groups import RETENTION_HOLD
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import PeerCall
 from broker.shares.base.topics import named_group
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.retention.held import Held, by_topic, holder_text

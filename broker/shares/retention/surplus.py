@@ -10,11 +10,11 @@ from collections.abc import Callable
 from functools import partial
 
 from broker.io.tasks import OneAtATime, Spawn
+from broker.metadata.peers import called_back
 from broker.partition.api import ReadResult
 from broker.partition.partition import Partition
 from broker.partition.reading import headers
 from broker.partition.retention import entries_bytes
-from broker.shares.base.peers import called_back
 from wal.entry import GroupId
 
 READ_BYTES = 256 << 10

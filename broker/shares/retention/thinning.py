@@ -11,10 +11,10 @@ from collections.abc import AsyncIterator, Collection, Iterable, Iterator
 from functools import partial
 from heapq import merge
 
+from broker.metadata.peers import called_back
 from broker.partition.kept import Kept
 from broker.partition.run_table import RunTable
 from broker.partition.state import encode_command
-from broker.shares.base.peers import called_back
 from broker.shares.delivery.partition_queues import PartitionQueues
 from broker.shares.state.ledger import RUNS_PER_STEP
 

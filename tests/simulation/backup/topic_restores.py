@@ -14,7 +14,7 @@ from broker.coordinator.transactions.wire import METHOD_MARKERS
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.metadata.operations.operations import NewTopic
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, RUNNING
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.batch import CONTROL_BIT, stored_batches

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 
 from broker.coordinator.groups.share.rates import SLOW_INTERVAL_MS
-from broker.shares.base.peers import TIMEOUT_MS
+from broker.metadata.peers import TIMEOUT_MS
 from broker.shares.rates.lease import ANSWER_MS_MAX
 from chronik._jobs.limits import KEY_CONCURRENCY, KEY_LATEST, RATE, Rate
 from tests.simulation.invariants import Broken

@@ -7,7 +7,7 @@ from broker.metadata.mirrors import Mirror
 from broker.metadata.operations.mirrors import ChangeMirror
 from broker.mirror.promotion import PromotionRequest
 from broker.node.administration.operations import Operations
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._kafka.records.batch import TRANSACTIONAL_BIT, walk_header
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import Marker, marker_batch

@@ -8,7 +8,7 @@ import httpx
 from admin_api.app import create_app
 from broker.config import AdminConfig
 from broker.metrics import Family, Sample, counter, gauge, histogram
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from wal.metrics import Histogram
 
 

@@ -7,7 +7,7 @@ import pytest
 from admin_api import console_sessions
 from admin_api.access import Caller
 from admin_api.console_sessions import SESSIONS_MAX, Sessions
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 
 pytestmark = pytest.mark.area("gateway")
 

@@ -12,7 +12,7 @@ from admin_api.registry import _caller
 from broker.config import AdminConfig, KeyStores, TlsConfig
 from broker.io.key_stores import as_pem
 from broker.network.tls import Certificates
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.settings.issuers import ANY_AUDIENCE, ANY_ISSUER, AUDIENCE, ISSUER, JWKS_URL, issuer_of
 from chronik._kafka.client.settings.addresses import addresses_of, http_addresses, path_of
 from chronik._kafka.security.jaas import PLAIN_MODULE, users_in_file

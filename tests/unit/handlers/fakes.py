@@ -21,6 +21,7 @@ from broker.metadata.operations.controller import TopicResult
 from broker.metadata.operations.draft import ControllerPolicy, Draft, ItemResult
 from broker.metadata.operations.operations import AlterCredentials, CreateAcls, DeleteAcls, NewTopic
 from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
+from broker.metadata.peers import Peers
 from broker.metadata.records import CredentialChanged
 from broker.network import blocked_by
 from broker.network.connection import Connection
@@ -38,7 +39,6 @@ from broker.serving.broker import QuorumStatus, ReplicaSize
 from broker.settings import broker_settings
 from broker.shares.base.cluster import Cluster
 from broker.shares.base.context import ShareContext
-from broker.shares.base.peers import Peers
 from broker.shares.service import ShareService
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol.api_keys import APIS

@@ -16,7 +16,7 @@ from broker.metadata.operations.operations import CreateTopics, DeleteTopics, Ne
 from broker.node.administration.deleted_topics import CHECK_EVERY_MS, SPACE_SHOWN_MS, DeletedTopics
 from broker.node.health.health import Health
 from broker.node.health.problems import DEGRADED, Problem
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from broker.settings.broker import KEEP_DELETED
 from tests.unit.metadata.support import leading, topic_id
 

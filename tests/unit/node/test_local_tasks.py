@@ -17,7 +17,7 @@ from broker.metadata.image import MetadataImage
 from broker.node.administration.command_tasks import verify
 from broker.node.administration.movement import Movement
 from broker.node.parts.local_tasks import ENDED_KEPT, LocalTasks, TaskState
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from tests.support.conditions import until
 
 ENDLESS = "import json, os, signal, sys; print(json.dumps({'progress': {'done': 1, 'total': os.getpid()}}), file=sys.stderr); signal.pause()"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from broker.metadata.levels import CREDENTIALS
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from tests.unit.metadata.clusters import cluster
 from tests.unit.node.support import movement
 

@@ -10,7 +10,7 @@ import pytest
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.leaders import LeaderTable
 from broker.node.administration.operations import ELECTIONS_TIMEOUT_MS, Operations
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import META_GROUP, GroupId, group_id
 

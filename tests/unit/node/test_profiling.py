@@ -9,7 +9,7 @@ import pytest
 
 from broker.node.administration import profiling
 from broker.node.administration.profiling import Profiler
-from broker.node.parts.refused import Refused
+from broker.refused import Refused
 
 WORKS = """trap 'echo "<svg/>" > "$5"; exit 0' INT
 while :; do sleep 0.01; done"""

@@ -18,8 +18,8 @@ from broker.metadata.planning.room import Copy, Shortage, best_placement, shorta
 from broker.metadata.records import Later, PartitionMove, Seam
 from broker.metadata.tasks import FAILED, REASSIGN, RUNNING
 from broker.node.administration.room import MARGIN_BYTES_MAX, PATIENCE_MS, Room, Space, Survey
-from broker.node.parts.refused import Refused
 from broker.partition.config import TopicConfig
+from broker.refused import Refused
 from broker.remote.spans import Span
 from tests.support.examples import examples
 from tests.unit.metadata.clusters import cluster

@@ -20,8 +20,9 @@ from broker.coordinator.runtime.machine import Applied
 from broker.coordinator.transactions.machine import STATE_BYTES_MAX, TransactionMachine
 from broker.io import audit
 from broker.node.health.error_watch import REPEATED, ErrorWatch
-from broker.node.health.problems import NAMES_MAX, coordinator_problems, state_problems, trouble_problems
+from broker.node.health.problems import coordinator_problems, state_problems, trouble_problems
 from broker.settings.listeners import build_listeners
+from chronik._values.count import NAMES_MAX
 from tests.unit.handlers import fakes
 from tests.unit.handlers.group_world import GroupWorld, join
 from tests.unit.metadata.support import brokers, image_of
