@@ -18,9 +18,10 @@ from broker.metadata.mirrors import Cursor
 from broker.mirror.comparing import PART_MS, READ_BYTES, read_own
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.source import EARLIEST, LATEST, Leader, Source, leaders_of
-from broker.mirror.translating import Stretch, add_stretch
+from broker.mirror.translating import add_range
 from broker.mirror.writing import append
 from broker.partition.partition import Partition
+from broker.partition.positions import MappedRange
 from chronik._kafka.committed import committed_records, size_in_memory
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.fetch import AbortedTransaction, PartitionData
@@ -53,23 +54,23 @@ class Returned(msgspec.Struct):
 
     cursor: Cursor
     marks: dict[int, int] = {}
-    """It has the source's offset for each mark that was passed."""
+    """The source's offset for each mark that was passed."""
     diverged: int | None = None
-    """It is the first offset of a record that only the source has."""
+    """The first offset of a record that only the source has."""
     error: str = ""
     warning: str = ""
-    stretches: list[Stretch] = []
-    """They have the source's offsets for all records that were passed."""
+    stretches: list[MappedRange] = []
+    """The source's offsets for all records that were passed."""
 
 
 def deleted_text(offset: int, start_offset: int) -> str:
     return f"the offsets {offset} to {start_offset - 1} were deleted here, and do not reach the source"
 
 
-def _stretches_of(records: Sequence[Record], source_offset: int) -> list[Stretch]:
+def _ranges_of(records: Sequence[Record], source_offset: int) -> list[MappedRange]:
     if records and records[-1].offset - records[0].offset == len(records) - 1:
-        return [Stretch(records[0].offset, records[-1].offset + 1, source_offset)]
-    return [Stretch(record.offset, record.offset + 1, offset) for offset, record in enumerate(records, source_offset)]
+        return [MappedRange(records[0].offset, records[-1].offset + 1, source_offset)]
+    return [MappedRange(record.offset, record.offset + 1, offset) for offset, record in enumerate(records, source_offset)]
 
 
 class Returning:
@@ -168,6 +169,6 @@ class Returning:
         while self._marks and self._marks[0] <= next_offset:
             mark = self._marks.popleft()
             self._result.marks[mark] = cursor.source + bisect_left(records, mark, key=lambda record: record.offset)
-        for stretch in _stretches_of(records, cursor.source):
-            add_stretch(self._result.stretches, stretch)
+        for mapped in _ranges_of(records, cursor.source):
+            add_range(self._result.stretches, mapped)
         self._result.cursor = Cursor(next_offset, cursor.source + len(records), cursor.sent + len(records))

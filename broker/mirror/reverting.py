@@ -312,7 +312,7 @@ class Revert:
                     returned = await self._return(place, handover.producer_id, tuple(marks.values()))
                     self._cursors[place] = returned.cursor
                     translated |= returned.marks
-                    passages[place] = passages[place]._replace(after=returned.cursor, stretches=returned.stretches)
+                    passages[place] = passages[place]._replace(after=returned.cursor, ranges=returned.stretches)
             for name, mark in marks.items():
                 offset = mark if mark <= handover.end(place[1]) else translated.get(mark)
                 if offset is not None and offset != offset_of(theirs, name, place):

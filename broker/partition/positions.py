@@ -6,7 +6,8 @@ No function changes its arguments.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from typing import NamedTuple
 
@@ -15,7 +16,7 @@ import msgspec
 from broker.partition.kept import ALL_KEPT, Kept
 from broker.partition.run_table import RunTable
 from broker.partition.runs import NEVER
-from broker.partition.shares import HISTORY_MAX, LetterEventKind, PackedProgress, Progress, Totals
+from broker.partition.shares import HISTORY_MAX, LetterEvent, LetterEventKind, PackedProgress, Progress, Totals
 from chronik._base.errors import DamageError
 
 
@@ -34,9 +35,54 @@ class Effect(NamedTuple):
     """The effect of a new position on a queue. The markers of transactions count as jobs, so each number is an upper bound."""
 
     repeats: int = 0
-    """So many finished jobs become unfinished."""
+    """Number of finished jobs that become unfinished."""
     drops: int = 0
-    """So many unfinished jobs will never run."""
+    """Number of unfinished jobs that will never run."""
+
+
+class MappedRange(NamedTuple):
+    """Consecutive offsets from `first` to before `stop`, which become those from `new_first` on."""
+
+    first: int
+    stop: int
+    new_first: int
+
+
+class OffsetMap(NamedTuple):
+    """The offsets that records get in another partition. A record outside of `ranges` gets none."""
+
+    ranges: Sequence[MappedRange]
+    """Ranges that ascend and do not overlap, on both sides."""
+
+    def parts(self, first: int, stop: int) -> Iterator[tuple[int, int]]:
+        """Yield the new ranges for the offsets from `first` to before `stop`."""
+        for number in range(bisect_right(self.ranges, first, key=lambda one: one.stop), len(self.ranges)):
+            mapped = self.ranges[number]
+            if mapped.first >= stop:
+                break
+            shift = mapped.new_first - mapped.first
+            yield max(first, mapped.first) + shift, min(stop, mapped.stop) + shift
+
+
+def moved(progress: Progress, offsets: OffsetMap, end_offset: int) -> Progress:
+    """Return the position at the new offsets, where the records from `end_offset` on are unread. This takes a step for each run."""
+    runs = RunTable()
+    for run in progress.runs:
+        for first, stop in offsets.parts(run.first, run.stop):
+            if first < min(stop, end_offset):
+                runs.put(run.part(first, min(stop, end_offset)))
+    history = []
+    for event in progress.history:
+        if event.kind == LetterEventKind.COPY_SEEN:  # a deduplication id has no offset
+            history.append(event)
+        else:
+            history += [LetterEvent(event.kind, *part) for part in offsets.parts(event.first, event.stop)]
+    return Progress(end_offset, runs, progress.totals, history[-HISTORY_MAX:])
+
+
+def closings_of(progress: Progress) -> list[LetterEvent]:
+    """Return the history of closed letters, without the deduplication ids."""
+    return [event for event in progress.history if event.kind != LetterEventKind.COPY_SEEN]
 
 
 def unfinished_count(progress: Progress, stored: Stored) -> int:
@@ -83,8 +129,7 @@ def unread_from(progress: Progress, offset: int) -> Progress:
     if offset >= progress.end_offset:
         return progress
     # A deduplication id has no offset. If it stayed, the queue would take the first copy of a resent job for a repeated one.
-    closings = [event for event in progress.history if event.kind != LetterEventKind.COPY_SEEN]
-    return Progress(offset, progress.runs.below(offset), progress.totals, closings)
+    return Progress(offset, progress.runs.below(offset), progress.totals, closings_of(progress))
 
 
 def without_jobs(progress: Progress, holes: Iterable[range]) -> Progress:

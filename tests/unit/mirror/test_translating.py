@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from broker.metadata.mirrors import Cursor
-from broker.mirror.translating import Passage, Stretch, add_stretch, translated
-from broker.partition.positions import checked
+from broker.mirror.translating import Passage, add_range, translated
+from broker.partition.positions import MappedRange, checked
 from broker.partition.run_table import RunTable
 from broker.partition.runs import Run
 from broker.partition.shares import LetterEvent, LetterEventKind, Progress
@@ -20,10 +20,10 @@ def attempt(random, promoted_end, before, places):
     """Pass some more offsets. `places` has the source's offset for each record that goes back."""
     stop = random.randint(before.own, END)
     passed = [offset for offset in range(before.own, stop) if offset in places]
-    stretches = []
+    ranges = []
     for offset in passed:
-        add_stretch(stretches, Stretch(offset, offset + 1, places[offset]))
-    return Passage(promoted_end, before, Cursor(stop, before.source + len(passed), before.sent + len(passed)), stretches)
+        add_range(ranges, MappedRange(offset, offset + 1, places[offset]))
+    return Passage(promoted_end, before, Cursor(stop, before.source + len(passed), before.sent + len(passed)), ranges)
 
 
 def test_each_job_keeps_its_state_through_gaps_and_repeated_attempts():
@@ -59,8 +59,8 @@ def test_a_job_that_waits_for_its_letter_gets_another_attempt():
 def test_records_that_only_the_source_has_stay_unread_behind_an_unfinished_job_and_in_an_index():
     delayed = RunTable()
     delayed.put(Run(0, 1, due_ms=500))
-    first = Passage(3, Cursor(3, 3), Cursor(5, 9, 2), [Stretch(3, 5, 7)])
-    second = Passage(3, first.after, Cursor(6, 10, 3), [Stretch(5, 6, 9)])
+    first = Passage(3, Cursor(3, 3), Cursor(5, 9, 2), [MappedRange(3, 5, 7)])
+    second = Passage(3, first.after, Cursor(6, 10, 3), [MappedRange(5, 6, 9)])
     for ours, letters, end_offset in ((Progress(6, delayed), False, 3), (Progress(6), True, 3), (Progress(6), False, 10)):
         theirs = translated(ours, translated(ours, None, first, letters), second, letters)
         assert (theirs.end_offset, list(theirs.runs)) == (end_offset, list(ours.runs))
