@@ -93,20 +93,7 @@ class TopicRestore(Protocol):
 
     async def backups_with(self, topic: str) -> Json: ...
 
-    async def start(
-        self,
-        topic: str,
-        name: str | None,
-        at_ms: int | None,
-        bytes_per_second: int,
-        allow_stale: bool,
-        replace: bool,
-        keep_as: str | None,
-        dry_run: bool,
-        keep_later: bool,
-        skip_from_ms: int | None,
-        skip_until_ms: int | None,
-    ) -> Json: ...
+    async def start(self, dry_run: bool, **fields: Any) -> Json: ...
 
 
 class PartRestore(Protocol):

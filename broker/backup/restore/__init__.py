@@ -1,1 +1,1 @@
-"""Brings back what a backup has: `cluster/` and `nodes/` a whole cluster before it starts, `topic/` topics and positions while it runs."""
+"""Restores a whole cluster from a backup, before its nodes start. `broker.restores` restores one topic while they run."""

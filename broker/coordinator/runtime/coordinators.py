@@ -98,6 +98,10 @@ class Coordinators(Generic[M]):
         replicas = Counter(node for one in topic.partitions for node in one.replicas) if topic is not None else Counter()
         return int(self.stored_bytes_max * NEW_NAMES_SHARE) // max(replicas.values(), default=1)
 
+    def serving(self) -> dict[int, M]:
+        """Return the coordinators that this node leads and that may respond, by their partitions."""
+        return {number: cast(M, shard.machine) for number, shard in self._shards.items() if shard.leading and not shard.refusal()}
+
     def leading(self) -> list[M]:
         """Return the coordinators whose partitions this node leads. Each must still check whether it may respond."""
         return [cast(M, shard.machine) for shard in self._shards.values() if shard.leading]

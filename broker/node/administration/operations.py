@@ -56,8 +56,8 @@ class Operations:
         self._health = health
         self.upgrade = Upgrade(base, health, self._check_current)
         self.remote = RemoteRequests(base, progress, self._check_current)
-        self.restores = RestoreRequests(base, self._current_member, room)
-        self.part_restores = PartRestores(base, self._current_member)
+        self.restores = RestoreRequests(base, lambda: self._current_member().restore_sources, room)
+        self.part_restores = PartRestores(base, lambda: self._current_member().restore_sources)
         self.users = Users(base)
         self.mirrors = MirrorRequests(base, health, lambda: self._member().mirrors)
         self.deleted_topics = DeletedTopics(base, health)

@@ -15,9 +15,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from broker.backup.restore.topic.choosing import SavedTopic
-from broker.backup.restore.topic.settings import Definition
-from broker.backup.restore.topic.sizing import disk_bytes, passes_through, saved_bytes, with_later
 from broker.io.tasks import OneAtATime
 from broker.metadata.image import MetadataImage, TaskImage
 from broker.metadata.operations.operations import CancelTask
@@ -32,6 +29,8 @@ from broker.node.parts.progress import Progress
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.refused import Refused
+from broker.restores.plan.plan import RestorePlan
+from broker.restores.plan.sizing import disk_bytes, passes_through, saved_bytes, with_later
 from chronik._kafka.errors import KafkaError
 from chronik._values.size import size_text
 from wal.entry import META_GROUP, GroupId, group_id
@@ -212,14 +211,15 @@ class Room:
         restores = [task for task in _running(survey.image) if task.restoration is not None]
         self._check("the moves do not fit", survey.of_moves(moves, at_a_time), restores, survey)
 
-    async def check_restore(self, saved: SavedTopic, later: Later | None, definition: Definition) -> None:
+    async def check_restore(self, plan: RestorePlan) -> None:
         """Raises Refused if the topic cannot fit, wherever its replicas are placed."""
+        saved = plan.facts.saved
+        later = plan.later.record if plan.later is not None else None
         survey = await self._survey([] if later is None else _groups_of_topic(self._base.image(), later.topic_id))
-        config = self._config_of(definition.configs)
+        config = self._config_of(plan.definition.configs)
         backups = {number: saved_bytes(chain) for number, chain in saved.chains.items()}
-        numbers = range(len(saved.topic.partitions if later is None else later.seams))
-        sizes = [survey.restored_bytes(backups.get(number, 0), later, number, config) for number in numbers]
-        copies = best_placement(sizes, definition.replicas, survey.image.brokers, survey.room())
+        sizes = [survey.restored_bytes(backups.get(number, 0), later, number, config) for number in range(plan.partitions)]
+        copies = best_placement(sizes, plan.definition.replicas, survey.image.brokers, survey.room())
         self._check(f"the restore of {saved.topic.name} does not fit", copies, _running(survey.image), survey)
 
     @staticmethod

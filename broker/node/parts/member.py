@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from functools import partial
 
-from broker.backup.restore.topic.task.running import RestoreContext
-from broker.backup.restore.topic.task.service import RestorePeers, TopicRestores
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC, InternalTopics
 from broker.coordinator.transactions.calls import NodeContext, TransactionCalls
@@ -29,9 +27,7 @@ from broker.node.parts.base import NodeBase
 from broker.node.parts.clock_reader import ClockReader
 from broker.node.parts.consumer_lag import ConsumerLag, GroupLags
 from broker.node.parts.events import NodeEvents
-from broker.node.parts.positions import GroupPositions
 from broker.node.parts.remote import Remote
-from broker.node.parts.replaced import ReplacedTopics
 from broker.node.parts.tracing import Tracing
 from broker.partition.config import TopicConfig
 from broker.partition.context import PartitionContext
@@ -69,6 +65,12 @@ from broker.replicas.starts import LogStarts
 from broker.replicas.table import Replicas
 from broker.replicas.throttling import METHOD_SHARE, Throttling
 from broker.replicas.unreachable import UnreachableLeaders
+from broker.restores.cluster.positions import GroupPositions
+from broker.restores.cluster.replaced import ReplacedTopics
+from broker.restores.cluster.view import ClusterView
+from broker.restores.facts.sources import Sources
+from broker.restores.task.running import RestoreContext
+from broker.restores.task.service import ControllerContext, TopicRestores
 from broker.settings import ORDINARY_MESSAGE_BYTES, int_setting
 from broker.settings.broker import KEEP_DELETED
 from broker.shares.base.cluster import Cluster
@@ -164,11 +166,11 @@ class Member:
         self.mirrors = Mirrors(self._mirror_context(base, ends))
         self._backups = self._make_backups(base) if config.remote.url else None
         self.tiering = Tiering(self._tier_context(base, short_of_disk), self.remote.tier_store, self.remote.cache)
-        peers = Peers(base.node_id, base.leaders, base.links)
-        self.positions = GroupPositions(self.coordination, self.shares.positions, self.replicas.by_id, base.image, peers)
-        coordinators = self.coordination.groups, self.transactions.service.coordinators
-        self.replaced = ReplacedTopics(*coordinators, self.shares.positions, self.replicas.by_id, base.image, peers, lambda: alive_nodes(self.driver))
-        self.restores = self._restores(base, short_of_disk)
+        cluster = ClusterView(self.shares.cluster.peers, base.image, self.replicas.by_id, self.shares.positions, lambda: alive_nodes(self.driver))
+        self.positions = GroupPositions(self.coordination, cluster)
+        self.replaced = ReplacedTopics(self.coordination.groups, self.transactions.service.coordinators, cluster)
+        self.restore_sources = Sources(self.remote.cache.requests, cluster, self.replaced, self.positions)
+        self.restores = self._restores(base, cluster, short_of_disk)
         self.scrubbing = _scrubbing(base)
         sweep_interval_ms = int_setting(base.settings, "producer.id.expiration.check.interval.ms")
         self._producer_sweep = ProducerSweep(self.replicas.by_id, base.memory.limit_bytes, sweep_interval_ms)
@@ -254,12 +256,9 @@ class Member:
         short = base.pressure.paused or base.store.disk_full or lacks_memory
         return not short and self.memory.pending_bytes <= self.memory.pending_bytes_max // 4
 
-    def _restores(self, base: NodeBase, short_of_disk: Callable[[], Collection[int]]) -> TopicRestores:
-        context = RestoreContext(
-            base.clock, base.image, self.replicas.by_id, self.remote.cache.requests, base.tasks.spawn, self._has_room, short_of_disk, self.replaced
-        )
-        peers = RestorePeers(base.node_id, base.links, base.controller, lambda: alive_nodes(self.driver), self._controls, self.positions)
-        return TopicRestores(context, peers, base.wall_time_ms)
+    def _restores(self, base: NodeBase, cluster: ClusterView, short_of_disk: Callable[[], Collection[int]]) -> TopicRestores:
+        context = RestoreContext(base.clock, cluster, self.remote.cache.requests, base.tasks.spawn, self._has_room, short_of_disk, self.replaced)
+        return TopicRestores(context, ControllerContext(base.controller, self._controls, self.positions, base.wall_time_ms))
 
     def _mirror_context(self, base: NodeBase, ends: PartitionEnds) -> MirrorContext:
         return MirrorContext(

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from broker.backup.restore.topic.later.selecting import Markers, Selection, select, transactional
 from broker.partition.cleaning.compaction import batches_of
+from broker.restores.copy.selecting import Markers, Selection, select, transactional
 from chronik._kafka.records.batch import CODEC_MASK, CONTROL_BIT, TRANSACTIONAL_BIT
 from chronik._kafka.records.builder import build_batch, rebuilt
 from chronik._kafka.records.control import Marker, marker_batch, read_marker

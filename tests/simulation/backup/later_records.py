@@ -57,7 +57,7 @@ class LaterRecords(TopicRestores):
         span = range(from_ms, self.now_ms) if self.random.random() < 0.6 else range(0)
         skipping = {"skip_from_ms": span.start, "skip_until_ms": span.stop} if span else {}
         known = set(self._image().tasks)
-        answer = self._call(lambda node: node._operations.restores.start(LEDGER, at_ms=from_ms, replace=True, keep_later=True, **skipping))
+        answer = self._call(lambda node: node._operations.restores.start(topic=LEDGER, at_ms=from_ms, replace=True, keep_later=True, **skipping))
         self._pass(0.5 if isinstance(answer, dict) else 6)
         for task_id in self._image().tasks.keys() - known:
             self._wait("the restore", lambda task_id=task_id: self._image().tasks[task_id].state != RUNNING)

@@ -213,8 +213,9 @@ class Replacements(TopicRestores):
     def _begin(self, at_ms, rate, keep_later=False):
         """A request without an answer may have acted."""
         known = set(self._image().tasks)
+        request = {"topic": TOPIC, "at_ms": at_ms, "bytes_per_second": rate, "replace": True, "keep_later": keep_later}
         while not self._image().tasks.keys() - known:
-            answer = self._call(lambda node: node._operations.restores.start(TOPIC, None, at_ms, rate, replace=True, keep_later=keep_later))
+            answer = self._call(lambda node: node._operations.restores.start(**request))
             self._pass(0.1 if isinstance(answer, dict) else 6)
             if isinstance(answer, dict):
                 self._wait("the task", lambda answer=answer: int(answer["task"]) in self._image().tasks)

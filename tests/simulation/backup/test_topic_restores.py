@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from broker.backup.restore.topic import reading
-from broker.backup.restore.topic.reading import ChainReader
-from broker.backup.restore.topic.task import running
+from broker.backup.saved import batches
+from broker.backup.saved.batches import ChainReader
+from broker.restores.task import running
 from tests.simulation.seeds import SEEDS
 from tests.simulation.workloads import run_seed
 
@@ -23,8 +23,8 @@ def test_each_kind_of_topic_comes_back_from_chains_that_do_not_list_their_tiered
 
 @pytest.mark.slow
 def test_a_restore_does_not_wait_for_the_memory_that_its_own_downloads_hold(monkeypatch):
-    download, most_of_the_budget = reading._Download, 240 << 20
-    monkeypatch.setattr(reading, "_Download", lambda size_bytes, run: download(most_of_the_budget, run))
+    download, most_of_the_budget = batches._Download, 240 << 20
+    monkeypatch.setattr(batches, "_Download", lambda size_bytes, run: download(most_of_the_budget, run))
     assert run_seed(0, "restores", scene="short").counts["restore_done"] == 3
 
 

@@ -9,12 +9,12 @@ from unittest.mock import patch
 
 from broker.backup.archive import Archive, manifest_name
 from broker.backup.restore.cluster.metadata import saved_image
-from broker.backup.restore.topic.task import running as node_restore
 from broker.coordinator.transactions.wire import METHOD_MARKERS
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.metadata.operations.operations import NewTopic
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, RUNNING
 from broker.refused import Refused
+from broker.restores.task import running as node_restore
 from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.batch import CONTROL_BIT, stored_batches
@@ -172,7 +172,7 @@ class TopicRestores(BucketCluster):
         process = cluster.nodes[self._image().topics["alone"].partitions[0].replicas[0]]
         process.crash("all")
         self._wait("a backup without it", lambda: self.archive.newest().stale)
-        refused = self._call(lambda node: node._operations.restores.start("alone", "older"))
+        refused = self._call(lambda node: node._operations.restores.start(topic="alone", name="older"))
         accepted = self._request("alone", "older", None, 0)
         if getattr(refused, "code", "") != "stale" or "lacks the newest records of alone-0" not in accepted["remarks"][0]:
             raise Broken(f"StaleUnnoticed: {refused}, {accepted}")
@@ -249,7 +249,7 @@ class TopicRestores(BucketCluster):
             self.counts[f"refused_{answer.code}"] += 1
 
     def _request(self, topic, name, at_ms, rate):
-        return self._call(lambda node: node._operations.restores.start(topic, name, at_ms, rate, True))
+        return self._call(lambda node: node._operations.restores.start(topic=topic, name=name, at_ms=at_ms, bytes_per_second=rate, allow_stale=True))
 
     def _expect(self, answer):
         if manifest_name(answer["backup_number"]) not in self.bucket.objects:

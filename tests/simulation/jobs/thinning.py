@@ -7,7 +7,7 @@ In the end, nothing else may be left.
 from __future__ import annotations
 
 from broker.backup.archive import BackupError
-from broker.backup.restore.topic.saved_positions import share_groups
+from broker.backup.saved.positions import share_groups
 from broker.metadata.operations.operations import ConfigChange, SetConfigs
 from broker.remote.bucket import MissingObject
 from broker.remote.spans import generation_of, unpack_index

@@ -10,8 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from broker.backup.archive import Chain, Piece
-from broker.backup.restore.topic.sizing import disk_bytes, saved_bytes, with_later
-from broker.backup.restore.topic.task.running import frees_disk_soon
 from broker.config import WORKER_STRIDE
 from broker.metadata.operations.operations import BeginMoves, StartTask
 from broker.metadata.planning.room import Copy, Shortage, best_placement, shortages
@@ -21,6 +19,8 @@ from broker.node.administration.room import MARGIN_BYTES_MAX, PATIENCE_MS, Room,
 from broker.partition.config import TopicConfig
 from broker.refused import Refused
 from broker.remote.spans import Span
+from broker.restores.plan.sizing import disk_bytes, saved_bytes, with_later
+from broker.restores.task.running import frees_disk_soon
 from tests.support.examples import examples
 from tests.unit.metadata.clusters import cluster
 from wal.entry import group_id

@@ -4,11 +4,12 @@ import asyncio
 
 import pytest
 
-from broker.backup.restore.topic.filling import Filler
-from broker.backup.restore.topic.later.api import Chunk, Ends, Writer
-from broker.backup.restore.topic.later.appending import LaterCopy, Source
 from broker.metadata.records import Later, Seam
 from broker.partition.config import TopicConfig
+from broker.restores.cluster.replaced import Chunk, PresentProducer
+from broker.restores.copy.appending import LaterCopy, LaterSource
+from broker.restores.copy.filling import Filler
+from broker.restores.plan.facts import Bounds
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.control import markers_of
 from tests.unit.partition.fakes import TOPIC_ID
@@ -46,11 +47,11 @@ class Race:
 
     async def read(self, _partition, offset):
         found = self.replaced.read(offset)
-        return self._answer(Chunk(b"".join(found.chunks), Ends(0, found.high_watermark)))
+        return self._answer(Chunk(b"".join(found.chunks), Bounds(0, found.high_watermark)))
 
-    async def writers(self, _partition):
+    async def producers(self, _partition):
         producers = self.replaced.partition.producers
-        return self._answer([Writer(one, producers.applied[one.producer_id].last_offset) for one in producers.describe()])
+        return self._answer([PresentProducer(one, producers.applied[one.producer_id].last_offset) for one in producers.describe()])
 
     async def on_thread(self, work):
         return work()
@@ -60,7 +61,7 @@ class Race:
         writer = partition.copy_writer()
         filler = Filler(partition, writer, wanted=lambda: True, hold_ms=lambda _: 0)
         later = Later(TOPIC_ID, (Seam(cut_offset=0, start_offset=0, aligned=True, returned_end=0),))
-        copying = asyncio.create_task(LaterCopy(partition, writer, filler, Source(self, self, later, committed=())).run())
+        copying = asyncio.create_task(LaterCopy(partition, writer, filler, LaterSource(self, self, later, committed=())).run())
         while not copying.done():
             self.restored.settle()
             await asyncio.sleep(0)

@@ -5,13 +5,13 @@ from random import Random
 import msgspec
 import pytest
 
-from broker.backup.restore.topic.later.planning import expected_shift
-from broker.backup.restore.topic.later.positions import Joint, carried_over
-from broker.backup.restore.topic.saved_positions import Committed, SavedGroup
+from broker.backup.saved.positions import Committed, SavedGroup
 from broker.metadata.records import Seam
 from broker.partition.run_table import RunTable
 from broker.partition.runs import Run
 from broker.partition.shares import LetterEvent, LetterEventKind, Progress
+from broker.restores.groups.translating import Translation, carried_over
+from broker.restores.plan.seams import expected_shift
 from broker.settings.share_groups import LETTERS
 
 pytestmark = pytest.mark.area("jobs")
@@ -31,8 +31,8 @@ FORKED = Seam(cut_offset=10, start_offset=4, aligned=False, returned_end=10)
 """An earlier restore has replaced it with the offsets below 4, so its records from there on move up by 6."""
 
 
-def joint_of(seam):
-    return Joint(seam, expected_shift(seam))
+def translation_of(seam):
+    return Translation(seam, expected_shift(seam))
 
 
 def consumer(offset, metadata="", name="billing"):
@@ -47,7 +47,7 @@ def queue(end_offset, *unfinished):
 
 
 def resumed(then, now, seam):
-    (group,) = carried_over([then] if then else [], [now], [joint_of(seam)])
+    (group,) = carried_over([then] if then else [], [now], [translation_of(seam)])
     return group
 
 
@@ -137,12 +137,12 @@ def failures_at(group, offset):
 
 def test_each_partition_has_its_own_joint():
     now = SavedGroup("billing", {("orders", 0): Committed(12, ""), ("orders", 1): Committed(12, "")})
-    (group,) = carried_over([], [now], [joint_of(CONTINUED), joint_of(RECREATED)])
+    (group,) = carried_over([], [now], [translation_of(CONTINUED), translation_of(RECREATED)])
     assert [one.offset for one in group.offsets.values()] == [12, 22]
 
 
 def test_groups_that_only_one_side_has_stay():
-    groups = carried_over([consumer(4, name="old")], [consumer(3, name="new")], [joint_of(RECREATED)])
+    groups = carried_over([consumer(4, name="old")], [consumer(3, name="new")], [translation_of(RECREATED)])
     assert groups == [consumer(13, name="new"), consumer(4, name="old")]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.backup.restore.topic.later.selecting import Selection, select
+from broker.restores.copy.selecting import Selection, select
 from chronik._jobs.record_ids import ID_HEADER, id_of
 from chronik._kafka.records.batch import HEADER
 from chronik._kafka.records.builder import build_batch

@@ -10,8 +10,8 @@ import pytest
 
 from broker.backup.archive import Chain, Piece
 from broker.backup.restore.cluster import downloads
-from broker.backup.restore.topic.allowance import HELD_BYTES_MAX, Allowance
-from broker.backup.restore.topic.reading import ChainReader, Head, Stretch
+from broker.backup.saved.allowance import HELD_BYTES_MAX, Allowance
+from broker.backup.saved.batches import ChainReader, Head, Stretch
 from broker.memory import MemoryBudget
 
 MIB = 1 << 20

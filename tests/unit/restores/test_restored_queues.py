@@ -7,7 +7,7 @@ import pytest
 from crc32c import crc32c
 
 from broker.backup.archive import Chain, Piece, Start
-from broker.backup.restore.topic.saved_positions import share_groups
+from broker.backup.saved.positions import share_groups
 from broker.partition.runs import Run
 from broker.partition.shares import Change, ShareCommand, ShareLog, encode_share_command
 from broker.partition.state import StateEncoder, empty_state

@@ -2,12 +2,12 @@
 
 import pytest
 
-from broker.backup.restore.topic.choosing import has_predecessor
-from broker.backup.restore.topic.exposure import is_exposed
-from broker.backup.restore.topic.settings import define
+from broker.backup.saved.topics import has_predecessor
 from broker.metadata.builder import topic_image
 from broker.metadata.image import MetadataImage
 from broker.metadata.records import EpochsRetired, PartitionSpec, TopicCreated
+from broker.restores.plan.exposure import is_exposed
+from broker.restores.plan.settings import define
 from broker.settings import broker_settings
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 

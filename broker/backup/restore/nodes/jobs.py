@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 
 from broker.backup.archive import BackupError, Chain, Manifest, moment
 from broker.backup.restore.cluster.metadata import saved_image
-from broker.backup.restore.topic.choosing import Found
-from broker.backup.restore.topic.saved_positions import SavedGroup, all_groups, letters_of, read_queues
+from broker.backup.saved.positions import SavedGroup, groups_in, letters_of, read_queues
+from broker.backup.saved.topics import SavedCluster
 from broker.metadata.image import TopicImage
 from broker.partition.positions import Stored, unfinished_count
 from broker.partition.shares import Progress
@@ -48,16 +48,16 @@ def lines_on_jobs(manifest: Manifest, newest: Manifest, bucket: Readable) -> lis
     """Return the lines for the restore of `manifest`. `newest` is the last backup in the bucket. A count never prevents the restore."""
     lines = [f"Jobs that were finished after {moment(manifest.time_ms)} run again, and jobs that were sent after it are gone."]
     try:
-        for line in _counts(Found(manifest, saved_image(manifest)), newest, _HurriedBucket(bucket)):
+        for line in _counts(SavedCluster(manifest, saved_image(manifest)), newest, _HurriedBucket(bucket)):
             lines.append(line)  # noqa: PERF402 - the lines before an error stay
     except (BackupError, BucketError, DamageError) as error:
         lines.append(f"Not all jobs are counted: {error}")
     return lines
 
 
-def _counts(found: Found, newest: Manifest, bucket: Readable) -> Iterator[str]:
-    groups, gaps = all_groups(found, bucket)
-    later = Found(newest, saved_image(newest))
+def _counts(found: SavedCluster, newest: Manifest, bucket: Readable) -> Iterator[str]:
+    groups, gaps = groups_in(found, found.image.topics.values(), bucket)
+    later = SavedCluster(newest, saved_image(newest))
     for name, topic in sorted(found.image.topics.items()):
         readers = {group.name: group.queue_topics[name] for group in groups if name in group.queue_topics}
         if named := topic.configs.get(TOPIC_GROUP, "").strip():
@@ -90,7 +90,7 @@ def _unfinished(manifest: Manifest, topic: TopicImage, group: SavedGroup) -> int
     return count
 
 
-def _later_offsets(manifest: Manifest, later: Found, topic: TopicImage) -> int:
+def _later_offsets(manifest: Manifest, later: SavedCluster, topic: TopicImage) -> int:
     """After a takeover, the same offsets may have other records, so only backups of one history are compared."""
     newest = later.manifest
     if newest.history != manifest.history:

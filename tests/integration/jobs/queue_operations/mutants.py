@@ -9,12 +9,12 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from broker.backup.restore.topic.later import identifying
 from broker.mirror.groups import GroupCopier
 from broker.mirror.queues import fitted
 from broker.partition import positions
 from broker.partition.shares import PackedProgress
 from broker.replicas.cleaning import Cleaning
+from broker.restores.copy import identifying
 from broker.shares.dead_letters.requests import LetterRequests
 from broker.shares.delivery.replacements import Replacements
 from broker.shares.operators.expiry import GroupExpiry

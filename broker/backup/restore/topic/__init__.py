@@ -1,1 +1,0 @@
-"""The restore of one topic into the running cluster (docs/adr/0104)."""

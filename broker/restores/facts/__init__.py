@@ -1,0 +1,1 @@
+"""Reads what a plan needs from the bucket and from the running cluster."""

@@ -1,0 +1,1 @@
+"""Answers a dry run: shows what a plan would change."""
