@@ -42,11 +42,11 @@ class ReturnRequest(msgspec.Struct, frozen=True):
     cursor: Cursor
     keep_diverged: bool
     producer_id: int = -1
-    """Without one, records are only compared."""
+    """Id under which the records are sent. Without one, they are only compared."""
     marks: tuple[int, ...] = ()
-    """These are offsets of groups here."""
+    """Offsets of groups in this cluster."""
     closings: int = 0
-    """Records are sent only while the partition's log has so many, so an attempt that was cancelled sends nothing more."""
+    """Number of closings in the partition's log. Records are sent only while it has so many, so a cancelled attempt sends nothing more."""
 
 
 class Returned(msgspec.Struct):

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from broker.metadata.mirrors import Cursor
 from broker.partition.positions import MappedRange, OffsetMap, closings_of, moved
+from broker.partition.run_table import RunTable
 from broker.partition.runs import NEVER
 from broker.partition.shares import HISTORY_MAX, LetterEvent, Progress
 
@@ -64,13 +65,12 @@ def translated(ours: Progress, theirs: Progress | None, passage: Passage, letter
     theirs = theirs or Progress(0)
     end_offset = _end_offset(ours, theirs, passage, letters)
     position = moved(ours, passage.offsets, end_offset)
-    for run in moved(theirs, OffsetMap([MappedRange(earlier.start, earlier.stop, earlier.start)]), end_offset).runs:
-        position.runs.put(run)
-    for run in list(position.runs.dead_runs()):
-        position.runs.put(replace(run, cause=0))
+    earlier_runs = moved(theirs, OffsetMap([MappedRange(earlier.start, earlier.stop, earlier.start)]), end_offset).runs
+    runs = RunTable()
+    for run in sorted([*position.runs, *earlier_runs], key=lambda run: run.first):
+        runs.put(replace(run, cause=0))
     closings = [LetterEvent(event.kind, event.first, min(event.stop, earlier.stop)) for event in closings_of(theirs) if event.first in earlier]
-    position.history = (closings + position.history)[-HISTORY_MAX:]
-    return position
+    return Progress(end_offset, runs, ours.totals, (closings + position.history)[-HISTORY_MAX:])
 
 
 def _end_offset(ours: Progress, theirs: Progress, passage: Passage, letters: bool) -> int:
