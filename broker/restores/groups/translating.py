@@ -105,7 +105,7 @@ def _moved(then: Progress | None, now: Progress, translation: Translation) -> Pr
     return position
 
 
-def effects_of_keeping(
+def effects_with_later(
     saved: Sequence[SavedGroup], present: Sequence[SavedGroup], translations: Sequence[Translation], restored: Sequence[range], skips: bool
 ) -> Effects:
     """Count the jobs that are repeated or dropped. `restored` has the offsets of each partition afterwards.

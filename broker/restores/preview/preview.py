@@ -16,7 +16,7 @@ from broker.refused import Refused
 from broker.restores.cluster.positions import GroupPositions, PresentGroup
 from broker.restores.facts.sources import Sources, patiently
 from broker.restores.groups.effects import Effects, Overlap, of_replacement, report_of, with_running_jobs
-from broker.restores.groups.translating import effects_of_keeping, translations_of
+from broker.restores.groups.translating import effects_with_later, translations_of
 from broker.restores.plan.facts import Bounds, Facts
 from broker.restores.plan.plan import RestorePlan
 from broker.restores.plan.seams import LaterPlan, common_end, padded
@@ -64,7 +64,7 @@ async def _with_later_records(changes: Json, facts: Facts, later: LaterPlan, sou
         for number, (one, kept) in enumerate(zip(translations, later.kept, strict=True))
     ]
     rows = await asyncio.to_thread(translated_position_rows, facts.groups, present, translations)
-    effects = await asyncio.to_thread(effects_of_keeping, facts.groups, present, translations, restored, bool(later.record.skip_until_ms))
+    effects = await asyncio.to_thread(effects_with_later, facts.groups, present, translations, restored, bool(later.record.skip_until_ms))
     return {**changes, "partitions": partitions, "positions": rows}, report_of(effects)
 
 

@@ -23,7 +23,7 @@ from broker.restores.groups.translating import carried_over, translations_of
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 HEARTBEAT_MS_MIN = 5_000
-"""Members of classic groups do not tell the interval of their heartbeats. By default it is 3 s."""
+"""Interval that is assumed for members of classic groups, which do not report theirs. Their default is 3 s."""
 HEARTBEAT_MARGIN_MS = 1_000
 LASTING = {
     ErrorCode.GROUP_ID_NOT_FOUND,

@@ -135,7 +135,7 @@ def failures_at(group, offset):
     return next((run.deliveries for run in runs if run.first <= offset < run.stop), None)
 
 
-def test_each_partition_has_its_own_joint():
+def test_each_partition_has_its_own_translation():
     now = SavedGroup("billing", {("orders", 0): Committed(12, ""), ("orders", 1): Committed(12, "")})
     (group,) = carried_over([], [now], [translation_of(CONTINUED), translation_of(RECREATED)])
     assert [one.offset for one in group.offsets.values()] == [12, 22]
