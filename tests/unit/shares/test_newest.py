@@ -54,9 +54,11 @@ def test_a_repeat_spares_a_newer_value_that_is_delayed():
     assert work_off(member) == [1] and bench.jobs().replaced == 1
 
 
+@pytest.mark.parametrize("isolation", ["read_uncommitted", "read_committed"])
 @pytest.mark.parametrize("is_retry_transactional", [True, False])
-def test_the_retry_of_an_aborted_record_is_no_repeat(is_retry_transactional):
-    bench = Bench({**LATEST, "share.isolation.level": "read_committed"}, broker={"transaction.partition.verification.enable": "false"})
+def test_the_retry_of_an_aborted_record_is_no_repeat(is_retry_transactional, isolation):
+    """With read_committed, the window hides the aborted record. Otherwise the search for repeats must pass over it."""
+    bench = Bench({**LATEST, "share.isolation.level": isolation}, broker={"transaction.partition.verification.enable": "false"})
     append_transaction(bench, 7, value(bench, b"k", b"a"), commits=False)  # its marker has offset 1
     append(bench, value(bench, b"k", b"b"))
     member = bench.join()
