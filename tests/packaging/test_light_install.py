@@ -239,6 +239,7 @@ def test_the_advice_of_sql_is_enough_for_each_format(project, url, kafka):
     assert project.run(*command, **addresses(kafka)).splitlines() == ["[('tea', 2)]"] * 3
 
 
+@pytest.mark.area("jobs")
 @pytest.mark.chronik(tls=True, users={"ada": "secret"})
 def test_it_logs_in_over_tls_and_relays_an_outbox(light, kafka):
     program = "import sqlite3, shop\nwith sqlite3.connect('outbox.db') as db: shop.orders.send(shop.Order('ada', 'tea'), using=db)"

@@ -199,6 +199,7 @@ def test_every_kind_of_command_has_a_generator() -> None:
     assert set(GENERATORS) == set(KINDS)
 
 
+@pytest.mark.area("jobs")
 @pytest.mark.parametrize("frequent", KINDS)
 @settings(max_examples=25, deadline=None)
 @given(st.sampled_from([0, 5, MAX_SEQUENCE - 3]), st.data())

@@ -174,6 +174,7 @@ def test_consumers_that_outlive_a_restore_read_each_new_record(cluster):
             wait_for_values(consumer, new)
 
 
+@pytest.mark.area("jobs")
 def test_a_handler_that_outlives_a_restore_runs_the_new_job_at_the_offset_of_its_running_one(cluster, tmp_path):
     make_topic(cluster, "jobs", replicas=1)
     (tmp_path / "shop.py").write_text(APPLICATION)

@@ -76,6 +76,7 @@ def test_records_survive_a_kill_an_outage_and_a_move(tmp_path, request):
         assert cluster.surprises() == []
 
 
+@pytest.mark.area("jobs")
 def test_a_full_disk_gives_up_uploaded_records_and_damage_is_named(tmp_path):
     with ProcessCluster(tmp_path, 1, {**SMALL, "CHRONIK_REMOTE_URL": f"file://{tmp_path}/bucket"}, faulty_disks=True) as cluster:
         node, producer = cluster.nodes[1], producer_of(cluster)

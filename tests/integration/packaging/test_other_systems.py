@@ -37,7 +37,7 @@ def test_ports_are_chosen_by_the_range_of_the_real_kernel():
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", ["test_fixture.py", "test_server.py", "test_several_processes.py"])
+@pytest.mark.parametrize("name", ["test_fixture.py", "test_server.py", pytest.param("test_several_processes.py", marks=pytest.mark.area("jobs"))])
 def test_what_must_work_on_every_system(name):
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "chronik.pytest_plugin,pytest_timeout"}
     done = subprocess.run([sys.executable, "-m", "pytest", ROOT / "tests/systems" / name], env=environment, capture_output=True, text=True)

@@ -63,6 +63,7 @@ def test_transactions_stay_whole_when_later_records_are_kept(seed):
     assert [name for name in ("kept_all", "skipped_span", "killed") if not counts[name]] == []
 
 
+@pytest.mark.area("jobs")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
 def test_later_records_and_delayed_jobs_are_kept_in_a_topic_with_fewer_partitions(seed):

@@ -174,6 +174,7 @@ def test_records_keep_the_life_that_they_had_left():
     assert [deleted_after(days) for days in range(9)] == [0, 1, 1, 1, 1, 1, 1, 2, 3]
 
 
+@pytest.mark.area("jobs")
 @pytest.mark.parametrize("age_ms", [1_000, DAY_MS])
 def test_a_schedule_learns_when_its_cluster_was_restored(age_ms):
     image, _ = restore(node(), node(), cluster({"schedule.report": {"retention.ms": "-1"}, "t": {}}), age_ms=age_ms)

@@ -69,6 +69,7 @@ def test_nothing_is_stored_that_an_older_node_cannot_read():
         changed(GROUP, {SESSION: "50000"}, MetadataImage(brokers={1: BrokerImage(1, "", 0, "", feature_level=GROUP_KINDS - 1)}))
 
 
+@pytest.mark.area("jobs")
 def test_the_order_of_keys_is_refused_while_a_leader_could_ignore_it():
     with pytest.raises(KafkaError, match="upgrade finalize"):
         changed(GROUP, {KEY_ORDER: "true"}, MetadataImage(feature_level=RELEASE_0_4))

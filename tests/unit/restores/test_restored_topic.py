@@ -24,6 +24,7 @@ def test_settings_stay_except_those_that_belong_to_the_original():
     assert defined(configs) == (3, {"segment.ms": "5000"}, [])
 
 
+@pytest.mark.area("jobs")
 def test_a_queue_names_its_group_only_under_its_own_name():
     configs = {"share.group.id": "workers"}
     assert defined(configs).configs == configs

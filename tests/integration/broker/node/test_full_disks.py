@@ -147,6 +147,7 @@ def test_deleted_records_free_ext4_after_two_starts_without_a_byte(tmp_path: Pat
         check_recovers(cluster)
 
 
+@pytest.mark.area("jobs")
 @pytest.mark.long
 def test_cancelled_jobs_free_a_disk_whose_journal_is_full(tmp_path: Path) -> None:
     with on_small_disks(tmp_path, [DISK_MIB]) as cluster:
