@@ -9,9 +9,11 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from docutils import nodes
 from sphinx.application import Sphinx
 
 DOCS = Path(__file__).parent
+BOXES = {"Warning:": nodes.warning, "Note:": nodes.note}
 
 project = html_title = "Chronik"
 extensions = ["myst_parser"]
@@ -56,6 +58,16 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
         source[0] += toctree(":caption: Internals", ":glob:", "", "internals/*")
 
 
+def make_boxes(app: Sphinx, page: nodes.document) -> None:
+    """Turn each quotation that begins with a bold "Warning:" or "Note:" into the theme's coloured box."""
+    for quotation in list(page.findall(nodes.block_quote)):
+        label = quotation.next_node(nodes.strong)
+        if label is None or label.astext() not in BOXES or not quotation.astext().startswith(label.astext()):
+            continue
+        label.parent.remove(label)
+        quotation.replace_self(BOXES[label.astext()]("", *quotation.children))
+
+
 def write_index(app: Sphinx, error: Exception | None) -> None:
     """Send visitors of the site's root to the first page."""
     if error is None:
@@ -64,4 +76,5 @@ def write_index(app: Sphinx, error: Exception | None) -> None:
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", add_navigation)
+    app.connect("doctree-read", make_boxes)
     app.connect("build-finished", write_index)
