@@ -22,6 +22,8 @@ from tests.support.processes import ProcessCluster, wait_until
 CONNECTIONS = 4
 STEPS = 250
 THROTTLED = "throttled"
+BYTE_RATES = (2e6, 1e6, 5e5, 2.5e5)
+"""The quotas of the throttled client. On a busy machine it stays below the first, so the run goes on with the next."""
 SHORT_OF_MEMORY = """
 from broker.network.memory_limiter import MemoryLimiter
 from cli.main import main
@@ -85,10 +87,7 @@ def node(request, tmp_path_factory):
 
 
 def prepare(node):
-    """Wait for the coordinator of groups, and give one client id a quota."""
-    entity = [quotas.EntityData(entity_type="client-id", entity_name=THROTTLED)]
-    rates = [quotas.OpData(key=key, value=2e6) for key in ("producer_byte_rate", "consumer_byte_rate")]
-    change = quotas.AlterClientQuotasRequest(entries=[quotas.AlterClientQuotasRequestEntryData(entity=entity, ops=rates)])
+    """Wait for the coordinator of groups."""
     with node.connect() as connection:
 
         def coordinates():
@@ -96,6 +95,13 @@ def prepare(node):
             return not connection.send(offset_fetch.OffsetFetchRequest(group_id="any"), offset_fetch.OffsetFetchResponse, 5).error_code
 
         wait_until("a coordinator", coordinates)
+
+
+def set_quota(node, byte_rate):
+    entity = [quotas.EntityData(entity_type="client-id", entity_name=THROTTLED)]
+    rates = [quotas.OpData(key=key, value=byte_rate) for key in ("producer_byte_rate", "consumer_byte_rate")]
+    change = quotas.AlterClientQuotasRequest(entries=[quotas.AlterClientQuotasRequestEntryData(entity=entity, ops=rates)])
+    with node.connect() as connection:
         assert connection.send(change, quotas.AlterClientQuotasResponse, 1).entries[0].error_code == 0
 
 
@@ -109,9 +115,8 @@ def make_model(node, topic, seed):
     return Model(topic, made.topic_id, random.Random(seed))
 
 
-@pytest.mark.parametrize("client_id", ["free", THROTTLED])
-def test_pipelined_requests_agree_with_a_plain_model(node, client_id):
-    models = [make_model(node, f"{client_id}-{seed}", seed) for seed in range(CONNECTIONS)]
+def run_models(node, client_id, prefix):
+    models = [make_model(node, f"{prefix}-{seed}", seed) for seed in range(CONNECTIONS)]
 
     async def run_all():
         clients = [PipeliningClient(model, client_id) for model in models]
@@ -123,5 +128,16 @@ def test_pipelined_requests_agree_with_a_plain_model(node, client_id):
         model.reconnect_as_consumer()
     answered |= asyncio.run(run_all())
     assert len(answered) == 12, "each kind of request was answered"
-    if client_id == THROTTLED:
-        assert node.metric("chronik_quota_throttle_seconds_total") > 0
+
+
+def test_pipelined_requests_agree_with_a_plain_model(node):
+    run_models(node, "free", "free")
+
+
+def test_pipelined_requests_agree_with_a_plain_model_under_a_quota(node):
+    for number, byte_rate in enumerate(BYTE_RATES):
+        set_quota(node, byte_rate)
+        run_models(node, THROTTLED, f"throttled-{number}")
+        if node.metric("chronik_quota_throttle_seconds_total") > 0:
+            return
+    pytest.fail("the client was never throttled")
