@@ -10,12 +10,14 @@ from collections import Counter
 from broker.metadata.image import TopicImage
 from broker.network.request import Request
 from broker.serving.api import Api, Split
-from broker.serving.permissions import Each, Need, Rule, each_topic
+from broker.serving.permissions import Access, Limited, Rule, split
 from broker.serving.routes import returning
 from broker.serving.services import ZERO_ID, Services
-from chronik._kafka.errors import ErrorCode
+from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.delete_topics import DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, DeleteTopicState
 from chronik._kafka.security.acls import Operation, Resource
+
+NO_SUCH_TOPIC = "There is no such topic."
 
 
 async def handle(services: Services, request: Request, body: DeleteTopicsRequest) -> DeleteTopicsResponse:
@@ -39,7 +41,7 @@ async def handle(services: Services, request: Request, body: DeleteTopicsRequest
             answer.error_message = "The request names the topic more than once; it was not deleted."
         elif topic is None:
             answer.error_code = ErrorCode.UNKNOWN_TOPIC_ID if asked.name is None else ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-            answer.error_message = "There is no such topic."
+            answer.error_message = NO_SUCH_TOPIC
         else:
             answer.name = topic.name
             answer.topic_id = topic.topic_id
@@ -75,14 +77,28 @@ def _asked(body: DeleteTopicsRequest) -> list[DeleteTopicState]:
     return [*body.topics, *(DeleteTopicState(name=name) for name in body.topic_names)]
 
 
+def _limit(access: Access, body: DeleteTopicsRequest) -> Limited:
+    """Refuse the topics that the client may not delete. A client that may describe a topic learns that it does not exist."""
+    rights = access.rights
+    if rights.may(Operation.DELETE, Resource.CLUSTER):
+        return body, None
+
+    def refusal(asked: DeleteTopicState | str) -> KafkaError | None:
+        name = access.name_of(asked, "name")
+        if name is None or rights.may(Operation.DELETE, Resource.TOPIC, name):
+            return None
+        if name not in access.image.topics and rights.may(Operation.DESCRIBE, Resource.TOPIC, name):
+            return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, NO_SUCH_TOPIC)
+        return access.authorizer.refuse(rights, Operation.DELETE, Resource.TOPIC, name)
+
+    return split(access, body, "topics" if body.topics else "topic_names", "responses", refusal)
+
+
 API = Api(
     DeleteTopicsRequest,
     DeleteTopicsResponse,
     versions=(1, 6),
-    rights=Rule(
-        any_of=[Need(Operation.DELETE, Resource.CLUSTER)],
-        each=[*each_topic(Operation.DELETE, "responses"), Each("topic_names", "responses", Need(Operation.DELETE, Resource.TOPIC))],
-    ),
+    rights=Rule(limit=_limit, text="DELETE on the cluster or DELETE on each topic"),
     handler=returning(handle),
     on_error=on_error,
     splits=[Split(("topics",), ("responses",), since=6), Split(("topic_names",), ("responses",))],

@@ -105,6 +105,20 @@ async def test_the_right_to_create_topics_in_the_cluster_is_enough() -> None:
     assert topics_of(made) == {"new": 0}
 
 
+@pytest.mark.parametrize("version", [5, 6])
+async def test_a_deletion_says_that_a_topic_is_missing_only_to_a_client_that_may_describe_it(version: int) -> None:
+    world = world_with(allow(O.DESCRIBE, TOPIC), allow(O.DESCRIBE, TOPIC, "missing"))
+    names = ["events", "missing", "hidden"]
+    body = {"topics": [{"name": name} for name in names]} if version >= 6 else {"topic_names": names}
+    deleted = await ask(world, 20, body, version)
+    assert {topic.name: topic.error_code for topic in deleted.responses} == {
+        "events": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+        "missing": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        "hidden": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    }
+    assert world.broker.controller.calls == []
+
+
 async def test_the_right_to_delete_in_the_cluster_is_enough_for_topics() -> None:
     """As in Apache Kafka: `kafka-acls.sh --cluster --operation All` makes a user who can delete each topic."""
     world = world_with(allow(O.ALL, CLUSTER))
