@@ -28,6 +28,7 @@ import scala.Option;
 /** The nodes of the running test. Each is a broker and a controller. Patches.java directs Kafka's helpers to the public methods. */
 public class Cluster {
     private static final int PORTS = 900;
+    private static final int VOTERS = 3;
     private static final Set<String> OF_EMBEDDED_CLUSTER = Set.of("broker.id", "log.dir", "metadata.log.dir", "security.inter.broker.protocol");
     static final Map<Integer, Node> nodes = new TreeMap<>();
     private static int portsUsed;
@@ -88,6 +89,13 @@ public class Cluster {
 
     static List<Node> running() {
         return nodes.values().stream().filter(node -> !node.isShutdown()).toList();
+    }
+
+    /** Waits until the metadata survives the stop of a node. A new cluster has only one voter for a moment. */
+    static void awaitVoters() throws Exception {
+        if (nodes.size() >= VOTERS && running().size() == nodes.size()) {
+            await("the voters of the metadata", () -> running().stream().allMatch(node -> node.voters() >= VOTERS));
+        }
     }
 
     static void await(String what, Callable<Boolean> condition) throws Exception {

@@ -14,12 +14,15 @@ import kafka.server.BrokerServer;
 import kafka.server.KafkaApis;
 import kafka.server.KafkaConfig;
 import org.apache.kafka.common.internals.Plugin;
+import org.apache.kafka.common.internals.Topic;
 import org.apache.kafka.common.message.MetadataResponseData.MetadataResponseTopic;
 import org.apache.kafka.common.network.ListenerName;
 import org.apache.kafka.common.requests.AbstractRequest;
 import org.apache.kafka.common.requests.AbstractResponse;
 import org.apache.kafka.common.requests.DescribeDelegationTokenRequest;
 import org.apache.kafka.common.requests.DescribeDelegationTokenResponse;
+import org.apache.kafka.common.requests.DescribeQuorumRequest;
+import org.apache.kafka.common.requests.DescribeQuorumResponse;
 import org.apache.kafka.common.requests.MetadataRequest;
 import org.apache.kafka.common.requests.MetadataResponse;
 import org.apache.kafka.common.security.token.delegation.DelegationToken;
@@ -108,14 +111,23 @@ public class Node {
         }
     }
 
-    public void shutdown() throws InterruptedException {
+    /** Returns the number of the metadata's voters, or 0 if the node cannot tell. */
+    int voters() {
+        var question = DescribeQuorumRequest.singletonRequest(Topic.CLUSTER_METADATA_TOPIC_PARTITION);
+        var answer = ask(new DescribeQuorumRequest.Builder(question).build()).map(DescribeQuorumResponse.class::cast);
+        var partitions = answer.stream().flatMap(one -> one.data().topics().stream()).flatMap(topic -> topic.partitions().stream());
+        return partitions.mapToInt(partition -> partition.currentVoters().size()).sum();
+    }
+
+    public void shutdown() throws Exception {
         if (!isShutdown()) {
+            Cluster.awaitVoters();
             process.destroy();
             process.waitFor();
         }
     }
 
-    public void shutdown(Duration timeout) throws InterruptedException {
+    public void shutdown(Duration timeout) throws Exception {
         shutdown();
     }
 
