@@ -7,6 +7,8 @@ from tests.conformance.kafka_tests.jvm import HERE, Result
 LIST = HERE / "expected_failures.txt"
 UNEXPECTED_FAILURE = "FAILED"
 UNEXPECTED_PASS = "PASSED, BUT IS LISTED"
+VARIES = "the outcome varies"
+"""End of the reason of a test that depends on a race, and so may also pass."""
 
 
 def expected_failures(text: str) -> dict[str, str]:
@@ -25,6 +27,7 @@ def verdict(result: Result, reason: str | None) -> str:
     """Name the row of the summary for a result. `reason` is from the list, and begins with its kind and a colon."""
     if result.outcome == "skipped":
         return f"skipped: {result.message}"
-    if result.outcome == "passed":
+    may_pass = reason is not None and reason.endswith(VARIES)
+    if result.outcome == "passed" and not may_pass:
         return "passed" if reason is None else UNEXPECTED_PASS
     return UNEXPECTED_FAILURE if reason is None else f"listed: {reason.partition(':')[0]}"

@@ -17,6 +17,12 @@ def test_only_expected_outcomes_pass(name, outcome, status):
     assert report([name], {name: Result(outcome, "")}, REASONS) == status
 
 
+@pytest.mark.parametrize("outcome", ["passed", "failed"])
+def test_a_test_that_is_listed_as_a_race_may_have_either_outcome(outcome):
+    reasons = expected_failures("Raft: needs a leader for a moment; the outcome varies\n    A.racing\n")
+    assert report(["A.racing"], {"A.racing": Result(outcome, "")}, reasons) == 0
+
+
 def test_an_unfinished_run_fails():
     assert report(["A.other"], {}, REASONS) == 1
 
