@@ -19,12 +19,14 @@ UNANSWERED_MIN = 2
 """A single packet may be on its way."""
 _TCP_INFO = struct.Struct("=2xBB48xII")
 """The fields of Linux's `tcp_info`: retransmits, probes, last_data_recv and last_ack_recv."""
+_HAS_OPTIONS = hasattr(socket, "TCP_KEEPIDLE") and hasattr(socket, "TCP_INFO")
+"""A Python or a sandbox may lack these names, also on Linux."""
 
 
 def start_probes(transport: asyncio.BaseTransport) -> None:
     """Let the kernel probe the client whenever the connection is idle."""
     connection = transport.get_extra_info("socket")
-    if sys.platform == "linux" and connection is not None:
+    if sys.platform == "linux" and _HAS_OPTIONS and connection is not None:
         with suppress(OSError):  # it is closed
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, PROBE_S)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, PROBE_S)
@@ -35,7 +37,7 @@ def start_probes(transport: asyncio.BaseTransport) -> None:
 def unreachable_ms(transport: asyncio.BaseTransport) -> int:
     """Return the time since the last packet of the client's machine, or 0 unless that machine has left several packets unanswered."""
     connection = transport.get_extra_info("socket")
-    if sys.platform == "linux" and connection is not None:
+    if sys.platform == "linux" and _HAS_OPTIONS and connection is not None:
         with suppress(OSError, struct.error):  # it is closed, or a sandbox imitates Linux
             info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
             retransmits, probes, since_data_ms, since_ack_ms = _TCP_INFO.unpack(info)
