@@ -226,11 +226,9 @@ async def _state_of(claim: Claim, waiter: Waiter) -> State:
 
 async def _roll_back(claim: Claim, waiter: Waiter) -> None:
     try:
-        await waiter.run(claim, claim.transaction.roll_back)
+        await claim.roll_back(waiter)
     except Exception as error:  # noqa: BLE001
         _warn(claim, f"cannot be rolled back: {error!r}")
-    else:
-        claim.release()
 
 
 def store_id(delivery: Delivery, using: object, entry: Entry) -> bool:

@@ -44,6 +44,8 @@ class Claim:
         self.is_new = False
         self.is_storing = True
         """The statement of `is_new` has not ended."""
+        self.is_rolling_back = False
+        """Our rollback has not returned. The connection is not free yet, even if its driver is outside a transaction."""
         self.is_abandoned = False
         """Its attempt has ended without a rollback, so the next user of the connection must do that."""
         self.is_shared = False
@@ -60,6 +62,15 @@ class Claim:
 
     async def state(self, waiter: Waiter) -> State:
         return await waiter.run(self, self.transaction.state) if self.may_be_open() else State.ENDED
+
+    async def roll_back(self, waiter: Waiter) -> None:
+        """Roll the transaction back, and release the claim if that has worked."""
+        self.is_rolling_back = True
+        try:
+            await waiter.run(self, self.transaction.roll_back)
+            self.release()
+        finally:
+            self.is_rolling_back = False
 
     def release(self) -> None:
         with _lock:
@@ -93,7 +104,7 @@ async def take_turn(transaction: Transaction, own: list[Claim], waiter: Waiter) 
         if holder is claim:
             own.append(claim)
             return claim
-        if holder.is_storing:
+        if holder.is_storing or holder.is_rolling_back:
             await waiter.pause()
             continue
         was_abandoned = holder.is_abandoned  # read first, because an attempt that runs can still commit
@@ -101,7 +112,9 @@ async def take_turn(transaction: Transaction, own: list[Claim], waiter: Waiter) 
         state = await holder.state(waiter)
         if state is not State.ENDED and holder in own:
             return holder
-        if state in (State.ENDED, State.UNKNOWN):
+        if holder.is_rolling_back:  # it began during the question
+            await waiter.pause()
+        elif state in (State.ENDED, State.UNKNOWN):
             holder.release()
         elif not was_abandoned:
             await _wait_for_attempt(holder, waiter)
@@ -109,11 +122,10 @@ async def take_turn(transaction: Transaction, own: list[Claim], waiter: Waiter) 
             await waiter.pause()
         elif holder.take_over():
             try:
-                await waiter.run(holder, holder.transaction.roll_back)
+                await holder.roll_back(waiter)
             except BaseException:
                 holder.abandon()
                 raise
-            holder.release()
             if state is State.ABORTED:  # the statement would have failed, too, and the caller's earlier ones may be lost
                 raise TopicError(_LEFT_ABORTED)
 

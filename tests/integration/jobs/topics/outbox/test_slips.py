@@ -879,6 +879,40 @@ async def test_an_attempt_without_a_commit_ends_in_time_while_the_database_hangs
     assert ("cannot confirm" in caplog.text) != has_proof
 
 
+@pytest.mark.parametrize("kind", ["psycopg", "asyncpg session"])
+async def test_a_retry_waits_until_a_slow_rollback_has_returned(kafka, postgres, shop, monkeypatch, kind):
+    """The driver is outside a transaction before the library above it is ready for the next statement."""
+    monkeypatch.setattr(attempts, "END_S", 0.05)
+    made = asynchronous_kinds(prepare(shop))[kind]()
+    connection = await made if inspect.isawaitable(made) else made
+    events = []
+
+    def slowly(roll_back):
+        async def run_slowly(transaction):
+            await roll_back(transaction)
+            await asyncio.sleep(1)
+            events.append("rolled back")
+
+        return run_slowly
+
+    for transaction_class in (transactions.Transaction, transactions._Sqlalchemy):
+        monkeypatch.setattr(transaction_class, "roll_back", slowly(transaction_class.roll_back))
+
+    @handler()
+    async def work(name, record):
+        assert await record.ais_new(using=connection)
+        events.append("stored")
+        await insert(connection, name)
+        if record.attempt > 1:
+            await connection.commit()
+
+    await handle(kafka, "a")
+    await until(lambda: not attempts._endings)
+    await connection.close()
+    assert events == ["stored", "rolled back", "stored"]
+    assert effects(shop) == {"a": 1}
+
+
 @pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
 async def test_a_correct_handler_causes_one_statement(kafka, postgres, shop, connect):
     with closing(connect(shop.url, options="-c log_statement=all")) as connection:
