@@ -18,7 +18,7 @@ EFFECTS = "select (select count(*) from shop_invoice), (select count(*) from rec
 
 
 def printed(start):
-    (line,) = re.findall(rf"^chronik ({start}.*)", PAGE, re.MULTILINE)
+    (line,) = re.findall(rf"^(?:\$ )?chronik ({start}.*)", PAGE, re.MULTILINE)
     return [*CHRONIK, *shlex.split(line, comments=True)]
 
 
@@ -59,5 +59,5 @@ def test_the_handlers_have_their_effects_once_until_a_replay(kafka, postgres, tm
         connection.execute("insert into chronik_outbox (topic, key, value, headers) select topic, key, value, headers from chronik_outbox")
     assert effects_after(orders=2, payments=4, invoices=1) == (1, 2)
     run(*printed("outbox forget"))
-    run(*printed("group reset billing --to-time 2026-03-01T09"))
-    assert effects_after(orders=2, payments=4, invoices=2) == (2, 2)
+    run(*printed("group reset receipts"))
+    assert effects_after(orders=2, payments=4, invoices=1) == (1, 4), "only the replayed group repeats its two effects"
