@@ -21,7 +21,7 @@ _ONLY_IN_KAFKA = re.compile(
     |sasl\.(client|jaas|kerberos|login|mechanism\.(controller|inter)|oauthbearer|server)|unclean\.leader|unstable|zookeeper
     |advertised\.(host\.name|port)|auto\.include\.jmx|eligible\.leader|quota\.(consumer|producer)|(rlmm|rsm)\.config
     |ssl\.(allow|cipher|enabled|endpoint|engine|keymanager|keystore|principal|protocol|provider|secure|trustmanager|truststore)
-    |transaction\.(abort|remove|state\.log\.load|two))(\.[\w.-]+)?""",
+    |transaction\.(state\.log\.load|two))(\.[\w.-]+)?""",
     re.VERBOSE,
 )
 """Families of settings of Kafka 3 and 4 for parts that do not exist here. No setting that acts is among them, so its misspellings are refused."""
