@@ -17,11 +17,12 @@ from msgspec.structs import replace
 import chronik
 from chronik._jobs.client.listing import JobListing
 from chronik._jobs.client.unfinished import Selection
-from chronik._jobs.schedules import Run, State
+from chronik._jobs.schedules import State
 from chronik._kafka.client.administration import groups, share_groups, topics
 from chronik._kafka.client.sharing.consumer import ShareConsumer
 from chronik._kafka.sharing import Verdict
 from chronik._topics.schedules import ticker
+from chronik._topics.schedules.operating import run_now
 from chronik._topics.schedules.rules import rule_of
 from chronik._topics.schedules.schedule import Schedule
 from chronik._topics.schedules.states import with_manual_run, with_tick
@@ -196,10 +197,11 @@ async def test_a_deleted_group_repeats_no_run_and_a_deleted_topic_comes_back(kaf
             dues.clear()
             topics.delete(client, [QUEUE])
             await has_rule(kafka, store, f"{YEARLY} in UTC")
-            look = store.look()
-            assert store.maybe_change(look, with_manual_run(look.state, look.end, look.now_s))
+            await asyncio.to_thread(run_now, client, "report")
             await kafka.async_wait_for(lambda: dues, WAIT_S)
-    assert store.look().state.run == Run(look.end, int(dues[0].timestamp()), is_manual=True)
+    (due,) = dues
+    run = store.look().state.run
+    assert (run.due_s, run.is_manual) == (int(due.timestamp()), True)
     assert settings(kafka, "topic", QUEUE)["retention.ms"] == "-1"
 
 
