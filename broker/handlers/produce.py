@@ -166,6 +166,7 @@ class ProduceHandler:
         def finish(topic_place: int, place: int, result: AppendResult) -> None:
             if result.error:
                 errors.append(result)
+                request.refused_bytes = request.size
 
         def end(timeout_ms: int) -> None:
             if errors:
@@ -182,6 +183,7 @@ class ProduceHandler:
             (key, [ProducedPartition(index, code, -1, -1, -1, message if request.api_version >= 8 else None) for index, _ in parts])
             for key, parts in body.topics
         ]
+        request.refused_bytes = request.size
         request.reply(encode_produce_response(request.api_version, topics))
 
 
@@ -191,7 +193,7 @@ class _Pending:
     Invariant: `_remaining` = number of missing results. The response is sent when it reaches 0 or at the timeout.
     """
 
-    __slots__ = ("_keys", "_remaining", "_request", "_results", "_services", "_single", "_slot", "is_single")
+    __slots__ = ("_keys", "_remaining", "_request", "_results", "_services", "_single", "_sizes", "_slot", "is_single")
 
     def __init__(self, services: Services, request: Request, body: ProduceRequest) -> None:
         self._services = services
@@ -202,6 +204,7 @@ class _Pending:
         self._single: AppendResult | None = None
         self.is_single = len(self._keys) == 1 and self._remaining == 1
         self._results: list[list[AppendResult | None]] = [] if self.is_single else [[None] * len(indexes) for _, indexes in self._keys]
+        self._sizes = [] if self.is_single else [0 if records is None else len(records) for _, parts in body.topics for _, records in parts]
         self._slot: Slot | None = None
 
     def begin_waiting(self, timeout_ms: int) -> None:
@@ -268,7 +271,15 @@ class _Pending:
             topics.append(
                 (key, [self._produced(key, index, result or _TIMED_OUT, version, leaders) for index, result in zip(indexes, results, strict=True)])
             )
+        self._request.refused_bytes = self._refused_bytes(places)
         return encode_produce_response(version, topics, self._services.endpoints(leaders, self._request) if leaders else ())
+
+    def _refused_bytes(self, places: list[list[AppendResult | None]]) -> int:
+        """Return the size of the records with an error, or of the whole request if no partition has succeeded."""
+        has_failed = [result is None or result.error != 0 for results in places for result in results]
+        if all(has_failed):
+            return self._request.size
+        return sum([size for size, failed in zip(self._sizes, has_failed, strict=True) if failed])
 
     def _produced(self, key: TopicKey, index: int, result: AppendResult, version: int, leaders: set[int]) -> ProducedPartition:
         if not result.error:

@@ -410,7 +410,11 @@ class Connection(asyncio.BufferedProtocol):
         if self._closed:
             return
         route = request.route
-        route.stats.observe(route.now_ns() - request.started_ns)
+        elapsed_ns = route.now_ns() - request.started_ns
+        route.stats.observe(elapsed_ns)
+        route.stats.answered_bytes += request.size
+        if request.refused_bytes:
+            route.stats.note_refusal(elapsed_ns, request.refused_bytes, request.parts_size)
         self._listener.stats.requests_in_flight -= 1
         self.in_flight_bytes -= request.size
         if route.administrative and request.parts_size > max(SMALL_RESPONSE_BYTES, self._listener.budget.free_bytes):

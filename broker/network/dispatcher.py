@@ -242,6 +242,7 @@ class Dispatcher:
     def _respond_with_error(self, request: Request, code: ErrorCode, message: str = "") -> None:
         if request.done:
             return
+        request.refused_bytes = request.size
         own = request.error_response
         try:
             body = own(code, message) if own is not None else request.route.error_body(request.api_version, code)

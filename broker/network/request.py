@@ -162,6 +162,7 @@ class Request:
         "parts_size",
         "pinned_bytes",
         "position",
+        "refused_bytes",
         "route",
         "size",
         "started_ns",
@@ -185,6 +186,7 @@ class Request:
         self.parts: Sequence[Buffer] = ()
         self.parts_size = 0
         self.pinned_bytes = 0
+        self.refused_bytes = 0  # the part of `size` that is answered with an error; of the handlers, only Produce sets it
         self.continues = False
         self.ended: Callable[[Request], None] = connection.completed
         self.on_end: Callable[[], None] | None = None

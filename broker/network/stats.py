@@ -17,9 +17,23 @@ class ApiStats:
 
     `loop_ns`: time that its requests have held the event loop; `loop_ns_max`: the longest at a time.
     `latency_buckets[i]` counts requests that took from 2^(i-1) up to 2^i microseconds, from the complete frame to the response.
+    `answered_bytes`: size of those requests. The counters `refused_…` are the part of these that `Request.refused_bytes` marks.
     """
 
-    __slots__ = ("errors", "latency_buckets", "latency_total_us", "loop_ns", "loop_ns_max", "name", "requests")
+    __slots__ = (
+        "answered_bytes",
+        "errors",
+        "latency_buckets",
+        "latency_total_us",
+        "loop_ns",
+        "loop_ns_max",
+        "name",
+        "refused_buckets",
+        "refused_bytes",
+        "refused_response_bytes",
+        "refused_total_us",
+        "requests",
+    )
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -29,12 +43,31 @@ class ApiStats:
         self.loop_ns = 0
         self.loop_ns_max = 0
         self.latency_buckets = [0] * LATENCY_BUCKETS
+        self.answered_bytes = 0
+        self.refused_buckets = [0] * LATENCY_BUCKETS
+        self.refused_bytes = 0
+        self.refused_response_bytes = 0
+        self.refused_total_us = 0
 
     def observe(self, elapsed_ns: int) -> None:
         elapsed_us = elapsed_ns // 1000
         self.latency_total_us += elapsed_us
         bucket = elapsed_us.bit_length()
         self.latency_buckets[bucket if bucket < LATENCY_BUCKETS else LATENCY_BUCKETS - 1] += 1
+
+    def note_refusal(self, elapsed_ns: int, refused_bytes: int, response_bytes: int) -> None:
+        """Mark a request as refused. `observe` has counted it with the same `elapsed_ns`."""
+        elapsed_us = elapsed_ns // 1000
+        self.refused_total_us += elapsed_us
+        self.refused_buckets[min(elapsed_us.bit_length(), LATENCY_BUCKETS - 1)] += 1
+        self.refused_bytes += refused_bytes
+        self.refused_response_bytes += response_bytes
+
+    def accepted_bytes(self) -> int:
+        return self.answered_bytes - self.refused_bytes
+
+    def accepted_buckets(self) -> list[int]:
+        return [answered - refused for answered, refused in zip(self.latency_buckets, self.refused_buckets, strict=True)]
 
 
 class NetworkStats:

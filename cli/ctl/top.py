@@ -40,6 +40,9 @@ NODES = {
 GROUPS = {"group": "GROUP", "status": "STATUS", "lag": "LAG", "age": "BEHIND"}
 GROUPS_SHOWN = 5
 PROBLEMS_SHOWN = 6
+ACCEPTED_WRITES = ("chronik_produce_latency_seconds_bucket", 'outcome="accepted"')
+ALL_WRITES = ("chronik_request_latency_seconds_bucket", 'api="Produce"')
+"""Nodes before 0.8.0 have only this latency, which includes refusals."""
 FIRST_S = 1.0
 """Time between the first two looks. Rates need two."""
 
@@ -118,9 +121,9 @@ def _node(member: Mapping[str, Any], before: Look | None, now: Look | None) -> d
             return None
         return round(max(0.0, value(name, labels) - before.metrics.get(name, {}).get(labels, 0.0)) / (now.at_s - before.at_s), 3)
 
-    old = before.metrics.get("chronik_request_latency_seconds_bucket", {}) if before is not None else {}
-    latency = metrics.get("chronik_request_latency_seconds_bucket", {})
-    recent = {labels: count - old.get(labels, 0) for labels, count in latency.items() if 'api="Produce"' in labels}
+    buckets, label = ACCEPTED_WRITES if ACCEPTED_WRITES[0] in metrics else ALL_WRITES
+    old = before.metrics.get(buckets, {}) if before is not None else {}
+    recent = {labels: count - old.get(labels, 0) for labels, count in metrics.get(buckets, {}).items() if label in labels}
     return {
         **found,
         "cpu_cores": rate("process_cpu_seconds_total"),

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from broker.network.phases import PHASES, Sampler
-from broker.network.stats import LATENCY_BUCKETS, NetworkStats
+from broker.network.stats import ApiStats, NetworkStats
 from chronik._kafka.protocol.api_keys import ApiKey
 
 INTERVAL_S = 10
@@ -24,7 +24,10 @@ class Levels(msgspec.Struct, frozen=True):
 
 
 class Point(msgspec.Struct, frozen=True):
-    """The interval that ends at `time_s`. Rates are per second. `phases`: for each API, its sampled requests, then the µs of each of its PHASES."""
+    """The interval that ends at `time_s`. Rates are per second. `phases`: for each API, its sampled requests, then the µs of each of its PHASES.
+
+    `bytes_in` and the latencies of Produce are those of accepted requests. `bytes_out` leaves out the responses to refused ones.
+    """
 
     time_s: int
     bytes_in: int
@@ -33,6 +36,8 @@ class Point(msgspec.Struct, frozen=True):
     produce_p99_us: int | None
     levels: Levels
     phases: dict[str, list[int]]
+    bytes_refused: int
+    refused_p99_us: int | None
 
 
 class _Counters(NamedTuple):
@@ -41,6 +46,8 @@ class _Counters(NamedTuple):
     bytes_out: int
     latencies: list[int]
     phases: dict[str, list[int]]
+    bytes_refused: int
+    refused_latencies: list[int]
 
 
 class History:
@@ -71,22 +78,31 @@ class History:
         point = Point(
             time_s,
             1000 * (now.bytes_in - before.bytes_in) // elapsed_ms,
-            1000 * (now.bytes_out - before.bytes_out) // elapsed_ms,
+            1000 * max(now.bytes_out - before.bytes_out, 0) // elapsed_ms,
             _quantile_us(latencies, 0.5),
             _quantile_us(latencies, 0.99),
             self._levels(),
             {api: _growth(before.phases[api], now.phases[api]) for api in PHASES},
+            1000 * (now.bytes_refused - before.bytes_refused) // elapsed_ms,
+            _quantile_us(_growth(before.refused_latencies, now.refused_latencies), 0.99),
         )
         self.points.append(point)
 
     def _read(self, now_ms: int) -> _Counters:
-        produce = self._stats.apis.get(ApiKey.PRODUCE)
+        produce = self._stats.apis.get(ApiKey.PRODUCE) or ApiStats("Produce")
         phases = {}
         for api, names in PHASES.items():
             histograms = [self._sampler.histograms[api, name] for name in names]
             phases[api] = [sum(histograms[0].counts), *(round(one.total) for one in histograms)]
-        latencies = list(produce.latency_buckets) if produce is not None else [0] * LATENCY_BUCKETS
-        return _Counters(now_ms, self._stats.bytes_in, self._stats.bytes_out, latencies, phases)
+        return _Counters(
+            now_ms,
+            produce.accepted_bytes(),
+            self._stats.bytes_out - produce.refused_response_bytes,
+            produce.accepted_buckets(),
+            phases,
+            produce.refused_bytes,
+            list(produce.refused_buckets),
+        )
 
 
 def _growth(before: Sequence[int], now: Sequence[int]) -> list[int]:

@@ -26,6 +26,7 @@ from broker.replicas.retention import Retention
 from broker.replicas.scrubbing import Scrubbing
 from broker.shares.retention.held import Held
 from broker.tiering.inspection import tier_families
+from chronik._kafka.protocol.api_keys import ApiKey
 from raft.core.core import Role
 from raft.group import RaftGroup
 from wal.entry import META_TOPIC
@@ -70,6 +71,7 @@ def families(base: NodeBase, progress: Progress, health: Health) -> Iterator[Fam
         yield from _memory_parts(member.memory_parts())
     yield from _limits(base)
     yield from _network(base.stats)
+    yield from _produced(base.stats.apis.get(ApiKey.PRODUCE) or ApiStats("Produce"))
     yield from base.stats.pushed_by_clients()
     yield _phases(base.sampler)
 
@@ -244,7 +246,7 @@ def _network(stats: NetworkStats) -> Iterator[Family]:
     yield gauge("chronik_quota_throttled_connections", "Connections that wait because of a quota.", stats.connections_throttled)
     delays = tuple(Sample({"quota": name}, delay_ms / 1000) for name, delay_ms in stats.throttled_ms.items())
     yield Family("chronik_quota_throttle_seconds_total", COUNTER, "Delays that quotas have imposed on connections.", delays)
-    yield counter("chronik_network_received_bytes_total", "Bytes received from clients.", stats.bytes_in)
+    yield counter("chronik_network_received_bytes_total", "Bytes received from clients, also in requests that are refused.", stats.bytes_in)
     yield counter("chronik_network_sent_bytes_total", "Bytes sent to clients.", stats.bytes_out)
     apis = sorted(stats.apis.values(), key=lambda api: api.name)
     yield Family("chronik_requests_total", COUNTER, "Requests by API.", tuple(Sample({"api": api.name}, api.requests) for api in apis))
@@ -255,16 +257,27 @@ def _network(stats: NetworkStats) -> Iterator[Family]:
     yield Family("chronik_request_loop_seconds_total", COUNTER, help_text, tuple(Sample({"api": api.name}, api.loop_ns * 1e-9) for api in apis))
     help_text = "Longest time that a request of an API has held the event loop at a time, since the start."
     yield Family("chronik_request_loop_seconds_max", GAUGE, help_text, tuple(Sample({"api": api.name}, api.loop_ns_max * 1e-9) for api in apis))
-    help_text = "Time from a request's last byte to its answer."
-    yield Family(
-        "chronik_request_latency_seconds", HISTOGRAM, help_text, tuple(Sample({"api": api.name}, 0, _latency_us(api), _US_TO_SECONDS) for api in apis)
-    )
+    help_text = "Time from a request's last byte to its answer, also if that is an error."
+    latencies = tuple(Sample({"api": api.name}, 0, _latency_us(api.latency_buckets, api.latency_total_us), _US_TO_SECONDS) for api in apis)
+    yield Family("chronik_request_latency_seconds", HISTOGRAM, help_text, latencies)
 
 
-def _latency_us(api: ApiStats) -> Histogram:
+def _produced(api: ApiStats) -> Iterator[Family]:
+    """Report accepted and refused writes apart. Refusals are fast and are repeated, so together they would look like a good day."""
+    sizes = (Sample({"outcome": "accepted"}, api.accepted_bytes()), Sample({"outcome": "refused"}, api.refused_bytes))
+    yield Family("chronik_produce_bytes_total", COUNTER, "Bytes of Produce requests that were accepted, or refused with any error or timeout.", sizes)
+    by_outcome = {
+        "accepted": _latency_us(api.accepted_buckets(), api.latency_total_us - api.refused_total_us),
+        "refused": _latency_us(api.refused_buckets, api.refused_total_us),
+    }
+    latencies = tuple(Sample({"outcome": outcome}, 0, data, _US_TO_SECONDS) for outcome, data in by_outcome.items())
+    help_text = "Time until a Produce request is answered. It counts as refused if one of its partitions has an error."
+    yield Family("chronik_produce_latency_seconds", HISTOGRAM, help_text, latencies)
+
+
+def _latency_us(buckets: list[int], total_us: int) -> Histogram:
     """The network layer counts by powers of two of microseconds; its last bucket is open."""
-    buckets = api.latency_buckets
     found = Histogram([2**exponent - 1 for exponent in range(len(buckets) - 1)])
     found.counts = list(buckets)
-    found.total = api.latency_total_us
+    found.total = total_us
     return found

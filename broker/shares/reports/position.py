@@ -55,6 +55,9 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """Failures of each task since its last success in this partition."""
     successes: dict[str, int] = {}
     """Time of the last success of recent tasks, which ends their streaks in the topic's other partitions."""
+    inherited_done: int = 0
+    """This part of `jobs.done` comes from an earlier leader or from a restore."""
+    inherited_failed: int = 0
 
 
 def position_of(queue: Queue) -> Position:
@@ -92,6 +95,8 @@ def position_of(queue: Queue) -> Position:
         beyond_slots=_beyond_slots(queue, jobs, settings.locks_max),
         streaks=dict(ledger.failures.streaks),
         successes=_last_successes(queue),
+        inherited_done=ledger.inherited.done,
+        inherited_failed=ledger.inherited.failed,
     )
 
 

@@ -87,12 +87,12 @@ class _Step(NamedTuple):
 
 
 def _step(before: Position, after: Position) -> _Step:
-    """Counters fall when the group is reset."""
+    """Counters fall when the group is reset, and jump when it is restored. So only the work under the present leader counts."""
     jobs = after.jobs
     if before.jobs is None or jobs is None or after.lag < 0:
         return _Step()
-    done = max(jobs.done - before.jobs.done, 0)
-    failed = max(jobs.failed - before.jobs.failed, 0)
+    done = max(jobs.done - max(before.jobs.done, after.inherited_done), 0)
+    failed = max(jobs.failed - max(before.jobs.failed, after.inherited_failed), 0)
     repeated = max(after.repeated - before.repeated, 0)
     return _Step(done, failed, repeated, jobs.retrying, jobs.locked, jobs.due + jobs.behind_key)
 

@@ -64,6 +64,8 @@ class Ledger:
         self.end_offset = stored.end_offset
         """The ledger has admitted all records below this offset. Those of them that are in no run are finished."""
         self.totals = copy(stored.totals)
+        self.inherited = copy(stored.totals)
+        """These totals come from an earlier leader or from a restore."""
         self.history = LetterHistory(stored.history)
         self.failures = FailureTally(stored.failures)
         self.waiting = stored.runs.copy()

@@ -24,12 +24,14 @@ Json = Mapping[str, Any]
 _SERIES: Mapping[str, Callable[[list[int]], int]] = {
     "bytes_in": sum,
     "bytes_out": sum,
+    "bytes_refused": sum,
     "lag": sum,
     "produce_p50_us": max,
     "produce_p99_us": max,
+    "refused_p99_us": max,
     "disk_used_bytes": max,
 }
-"""How the values of the nodes are combined."""
+"""How the values of the nodes are combined. Nodes before 0.8.0 report no refusals."""
 
 
 @routes.get("/session")
@@ -83,7 +85,7 @@ def combined(histories: Iterable[Sequence[Json]]) -> dict[str, list[Any]]:
         times.pop()
     series: dict[str, list[Any]] = {"times": times}
     for name, combine in _SERIES.items():
-        known = ([point[name] for point in by_time[time_s] if point[name] is not None] for time_s in times)
+        known = ([point[name] for point in by_time[time_s] if point.get(name) is not None] for time_s in times)
         series[name] = [combine(values) if values else None for values in known]
     return series
 

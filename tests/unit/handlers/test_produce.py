@@ -67,6 +67,34 @@ def test_a_request_times_out_when_records_are_not_committed(world: World, parts:
     assert only(client.call(request(("events", 0, batch())), ProduceResponse, 9)).error_code == 0
 
 
+def test_accepted_and_refused_writes_are_counted_apart(world: World) -> None:
+    client = world.client()
+    client.call(request(("events", 0, batch())), ProduceResponse, 9)
+    stats = world.stats.apis[0]
+    size = stats.answered_bytes
+    assert (stats.accepted_bytes(), stats.refused_bytes, sum(stats.accepted_buckets())) == (size, 0, 1)
+    client.call(request(("events", 2, batch())), ProduceResponse, 9)
+    client.call(request(("events", 0, batch()), acks=2), ProduceResponse, 9)
+    assert size > len(batch())
+    assert (stats.accepted_bytes(), stats.refused_bytes) == (size, 2 * size)
+    assert (sum(stats.accepted_buckets()), sum(stats.refused_buckets)) == (1, 2)
+
+
+def test_only_the_records_of_a_partition_with_an_error_count_as_refused(world: World) -> None:
+    refused = batch(b"x" * 1000)
+    world.client().call(request(("events", 0, batch()), ("events", 2, refused)), ProduceResponse, 9)
+    assert world.stats.apis[0].refused_bytes == len(refused)
+
+
+def test_a_write_that_times_out_does_not_count_as_accepted(world: World) -> None:
+    world.broker.partitions.get("events", 0).auto_commit = False
+    world.client().send(0, 9, request(("events", 0, batch()), timeout_ms=500).encode(9))
+    stats = world.stats.apis[0]
+    assert stats.accepted_bytes() == 0
+    world.clock.advance(600)
+    assert (stats.accepted_bytes(), sum(stats.refused_buckets)) == (0, 1)
+
+
 def test_acks_0_has_no_response(world: World) -> None:
     client = world.client()
     client.send(0, 9, request(("events", 0, batch()), acks=0).encode(9))

@@ -203,6 +203,8 @@ def test_documented_metrics_are_exported(node):
     for expected in (
         "chronik_cluster_nodes 3.0",
         "chronik_raft_state 1.0",
+        'chronik_produce_bytes_total{outcome="refused"} 0.0',
+        'chronik_produce_latency_seconds_count{outcome="accepted"} 1.0',
         "chronik_raft_compression_saved_bytes_total 4096.0",
         "chronik_raft_timeout_slack_ms 250.0",
         'chronik_quota_throttle_seconds_total{quota="producer_byte_rate"} 1.5',

@@ -4,7 +4,7 @@ import pytest
 
 from broker.coordinator.groups.lag import LagStatus
 from broker.node.health.share_metrics import waiting_metrics
-from broker.partition.shares import HISTORY_MAX, Change, LetterEvent, LetterEventKind, ShareCommand, ShareLog
+from broker.partition.shares import HISTORY_MAX, Change, LetterEvent, LetterEventKind, Progress, ShareCommand, ShareLog, Totals
 from broker.settings.share_groups import TAKES_LETTERS
 from broker.shares.delivery.counts import JobCounts
 from broker.shares.delivery.table import RUN_BYTES, SWEEP_MS
@@ -148,6 +148,23 @@ def test_a_group_whose_jobs_only_retry_is_failing():
     member.acknowledge((1, 1, Verdict.ACCEPT))
     lag = bench.watched()
     assert (lag.status, lag.history[-1][1:]) == ("ok", (1, 1, 0))
+
+
+def test_a_restored_position_draws_no_work():
+    bench = Bench()
+    bench.produce()
+    member = bench.join()
+    member.fetch()
+    member.acknowledge((0, 0, Verdict.ACCEPT))
+    before = bench.watched().history[-1]
+    queues = bench.process.member.shares.table.led(bench.partition())
+    restored = Progress(1, totals=Totals(done=3_000, failed=40))
+    assert not bench.result(lambda done: queues.store("g", restored, done))
+    assert bench.watched().history[-1][1:3] == (before.done, 0)
+    bench.produce()
+    member.fetch()
+    member.acknowledge((1, 1, Verdict.ACCEPT))
+    assert bench.watched().history[-1][1:3] == (before.done + 1, 0)
 
 
 def test_retries_of_celery_are_no_successes_and_the_history_is_bounded():

@@ -1,6 +1,6 @@
 import { useApi } from "../api";
-import { bytes, compact, count, micros, millis, rate, sum } from "../format";
-import { Chart } from "../ui/chart";
+import { bytes, count, millis, sum } from "../format";
+import { Charts, type History } from "../health/charts";
 import { Copyable } from "../ui/copy";
 import { Badge, Card, Meter, Page, Stats, type Tone } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
@@ -35,10 +35,6 @@ type Cluster = {
   health: { problems?: Problem[]; notices?: Problem[] };
   tasks: Task[];
 };
-type History = { times: number[] } & Record<
-  "bytes_in" | "bytes_out" | "produce_p50_us" | "produce_p99_us" | "lag" | "disk_used_bytes",
-  (number | null)[]
->;
 
 const TONES: Record<string, Tone> = {
   healthy: "good",
@@ -156,21 +152,5 @@ export function Overview() {
         )}
       </Load>
     </Page>
-  );
-}
-
-function Charts({ times, ...history }: History) {
-  return (
-    <div class="columns">
-      <Chart title="Throughput" times={times} lines={{ in: history.bytes_in, out: history.bytes_out }} format={rate} />
-      <Chart
-        title="Produce latency, slowest node"
-        times={times}
-        lines={{ p99: history.produce_p99_us, median: history.produce_p50_us }}
-        format={micros}
-      />
-      <Chart title="Consumer lag" times={times} lines={{ records: history.lag }} format={compact} />
-      <Chart title="Disk, fullest node" times={times} lines={{ used: history.disk_used_bytes }} format={bytes} />
-    </div>
   );
 }

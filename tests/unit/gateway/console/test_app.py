@@ -56,7 +56,7 @@ def sampled(seconds):
     history = History(stats, Sampler(), lambda: wall_ms, lambda: Levels(7, 500))
     for number, second in enumerate(seconds):
         wall_ms = 1000 * second
-        stats.bytes_in += 100
+        stats.api(0, "Produce").answered_bytes += 100
         stats.api(0, "Produce").observe(1_500_000)
         history.run(1000 * number)
     return to_builtins(list(history.points))
@@ -65,6 +65,29 @@ def sampled(seconds):
 def test_charts_add_the_nodes_and_wait_for_the_last_one():
     found = cluster.combined([sampled(range(31)), sampled(range(30))])
     assert (found["times"], found["bytes_in"], found["lag"], found["produce_p50_us"]) == ([10, 20], [200, 200], [14, 14], [1536, 1536])
+
+
+def test_charts_show_refusals_apart():
+    stats, wall_ms = NetworkStats(), 0
+    history = History(stats, Sampler(), lambda: wall_ms, lambda: Levels(0, 0))
+    history.run(0)
+    produce = stats.api(0, "Produce")
+    produce.observe(50_000)
+    produce.answered_bytes += 9_000
+    produce.note_refusal(50_000, 9_000, 80)
+    stats.bytes_in += 9_000
+    stats.bytes_out += 80
+    wall_ms = 10_000
+    history.run(10_000)
+    found = cluster.combined([to_builtins(list(history.points))])
+    assert (found["bytes_in"], found["bytes_out"], found["produce_p99_us"]) == ([0], [0], [None])
+    assert (found["bytes_refused"], found["refused_p99_us"]) == ([900], [64])
+
+
+def test_charts_include_a_node_that_reports_no_refusals_yet():
+    older = [{name: value for name, value in point.items() if "refused" not in name} for point in sampled(range(11))]
+    found = cluster.combined([older, sampled(range(11))])
+    assert (found["bytes_in"], found["bytes_refused"]) == ([200], [0])
 
 
 def test_a_node_keeps_one_hour_in_order_of_time():
