@@ -20,6 +20,7 @@ _WEEKDAYS = ("SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "
 _MONTHS = ("JANUARY", "FEBRUARY", "MARCH", "APRIL", "MAY", "JUNE", "JULY", "AUGUST", "SEPTEMBER", "OCTOBER", "NOVEMBER", "DECEMBER")
 _RANGE = re.compile(r"(\w+)-(\w+)(?:/([1-9]\d{0,3}))?", re.ASCII)
 _STEP = re.compile(r"\*/(\d{1,9})", re.ASCII)
+_ANY_STEP = re.compile(r"/(\d{1,9})", re.ASCII)
 _NUMBER = re.compile(r"\d{1,9}", re.ASCII)
 
 
@@ -92,7 +93,10 @@ def doubts_about(texts: list[str]) -> Iterator[str]:
     if minute == "*" and names_one_time:
         yield "it ticks every minute of that time. Write 0 as the minute for one tick in an hour, or 0-59 if you mean all"
     for text, field in zip(texts, FIELDS, strict=True):
-        if _is_uneven(text, field):
+        if _outruns(text, field):
+            even = "; give a timedelta for a longer period" if field in (MINUTE, HOUR, DAY) else ""
+            yield f"the step of {text} is longer than its field, so it matches only one {field.unit} in each {field.cycle}{even}"
+        elif _is_uneven(text, field):
             even = "give a timedelta for even gaps, or " if field in (MINUTE, HOUR, DAY) else ""
             yield f"{text} begins again with each {field.cycle}, so its gaps differ from that step; {even}list the {field.unit}s"
     if month == "*" and _NUMBER.fullmatch(day) and int(day) > SHORTEST_MONTH_DAYS:
@@ -102,6 +106,11 @@ def doubts_about(texts: list[str]) -> Iterator[str]:
 def _is_one_time(text: str) -> bool:
     """Whether a field has one value or a step. With a range, such as office hours, a tick in each minute is usual."""
     return text not in ("*", "*/1") and "-" not in text and "," not in text
+
+
+def _outruns(text: str, field: Field) -> bool:
+    """Whether a step is longer than the whole field. One of the same length, such as */60, does what it says."""
+    return any(int(step) > len(field.values) for step in _ANY_STEP.findall(text))
 
 
 def _is_uneven(text: str, field: Field) -> bool:
