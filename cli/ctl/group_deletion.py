@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from dataclasses import asdict
+from typing import Any
 
+from chronik._jobs.client.deletions import DeletionPlan, plan_deletion
 from chronik._jobs.client.group_setup import own_settings, remove_settings
-from chronik._jobs.client.losses import group_losses
 from chronik._jobs.client.provisioning import UNREAD_RETENTION_MS
 from chronik._jobs.settings import TOPIC_GROUP
 from chronik._kafka.client.administration import groups, share_groups, topics
@@ -13,13 +15,13 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import DENIED, ignoring
 from chronik._kafka.errors import ErrorCode
 from cli.ctl.command import Answer, CommandError, Exit, Session
-from cli.ctl.consequences import confirm_losses
+from cli.ctl.consequences import confirm_consequences
 from cli.ctl.output import counted
 
 
 def delete_group(session: Session, client: Client, group: str, with_settings: bool, yes: bool) -> Answer:
-    losses = group_losses(client, group)
-    field = confirm_losses(session, losses, f"Delete group {group} with its offsets?", yes, always_asks=True)
+    plan = plan_deletion(client, group)
+    field = _confirm(session, plan, f"Delete group {group} with its offsets?", yes)
     if with_settings:
         remove_settings(client, group, validate_only=True)
     has_settings_to_remove = with_settings and own_settings(client, group)
@@ -28,7 +30,7 @@ def delete_group(session: Session, client: Client, group: str, with_settings: bo
     text = [f"deleted group {group}"]
     if with_settings:
         remove_settings(client, group)
-    elif losses.queues:
+    elif plan.losses.queues:
         with ignoring(*DENIED):
             kept = " ".join(own_settings(client, group))
             text += [f"Its settings stay for a group of this name. To remove them, run: chronik config unset group {group} {kept}"] if kept else []
@@ -48,13 +50,19 @@ def take_out(session: Session, client: Client, group: str, topic: str, yes: bool
     dropped = sum(row["lag"] or 0 for row in rows)
     loss = counted(dropped, "unfinished job" if is_queue else "unread record")
     question = f"Take topic {topic} out of group {group}, and drop {loss}?"
-    field = confirm_losses(session, group_losses(client, group, topic), question, yes, always_asks=True)
+    field = _confirm(session, plan_deletion(client, group, topic), question, yes)
     text = [f"took topic {topic} out of group {group}, and dropped {loss}"]
     if is_queue:
         text += _release(client, group, topic)
     else:
         groups.delete_offsets(client, group, topic, numbers)
     return Answer({"group": group, "topic": topic, "dropped": dropped, **field}, text)
+
+
+def _confirm(session: Session, plan: DeletionPlan, question: str, yes: bool) -> dict[str, Any]:
+    """Warn and ask. Returns the counts for the command's JSON."""
+    confirm_consequences(session, plan.lines(), question, yes, always_asks=True)
+    return {"losses": asdict(plan.losses), "repeated_jobs": None if plan.repeats.uncounted else plan.repeats.jobs}
 
 
 def _release(client: Client, group: str, topic: str) -> list[str]:

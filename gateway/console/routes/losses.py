@@ -7,7 +7,8 @@ from typing import Literal
 
 from fastapi import APIRouter, Response
 
-from chronik._jobs.client.losses import group_losses, loss_lines, record_losses, topic_losses
+from chronik._jobs.client.deletions import plan_deletion
+from chronik._jobs.client.losses import loss_lines, record_losses, topic_losses
 from chronik._jobs.client.overtaking import overtaking_lines
 from chronik._jobs.client.setting_losses import setting_losses
 from chronik._jobs.queries import END
@@ -23,7 +24,8 @@ def _worded(losses: JobLosses) -> Response:
 
 @routes.get("/losses/group")
 def of_group(visit: Reading, group: Name) -> Response:
-    return _worded(group_losses(visit.client, group))
+    plan = plan_deletion(visit.client, group)
+    return answer(asdict(plan.losses) | {"lines": plan.lines()})
 
 
 @routes.get("/losses/topic")

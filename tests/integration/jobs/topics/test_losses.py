@@ -19,6 +19,7 @@ ROOT = Path(__file__).parents[4]
 orders = chronik.Topic("orders", str)
 JOBS = "this drops 3 unfinished jobs of group bill in orders"
 LETTERS = "this drops 2 open dead letters of group bill in dlq.bill"
+REPEATS = "it repeats 2 finished jobs, and also runs the dropped jobs"
 
 
 @pytest.fixture
@@ -49,8 +50,8 @@ def counts(kafka, command):
 
 async def test_deletions_count_before_they_ask(shop):
     for command, expected in {
-        "group delete bill": [JOBS, LETTERS],
-        "group delete bill --topic orders": [JOBS],
+        "group delete bill": [JOBS, LETTERS, f"starts again, {REPEATS}", "run: chronik jobs bill cancel\n"],
+        "group delete bill --topic orders": [JOBS, f"reads orders again, {REPEATS}", "run: chronik jobs bill cancel --topic orders\n"],
         "topic delete orders": [JOBS],
         "topic delete orders dlq.bill": [JOBS, LETTERS],
         "topic delete-records orders --all": [JOBS],
@@ -64,6 +65,21 @@ async def test_deletions_count_before_they_ask(shop):
     assert counts(shop, "group delete bill --settings --yes") == (1, 2)
     assert settings(shop, "group", "bill") == settings(shop, "group", "never-configured")
     assert counts(shop, "topic delete orders dlq.bill --yes") == (0, 0)
+
+
+async def test_a_deletion_counts_as_many_repeats_as_the_next_worker_runs(shop):
+    ctl(shop, "topic delete-records orders --before-offset 1 --yes")
+    ctl(shop, "jobs bill cancel --delayed --waiting --yes")
+    ctl(shop, "config set group bill share.auto.offset.reset=latest")
+    assert "repeats" not in ctl(shop, "group delete bill", code=Exit.USAGE)
+    ctl(shop, "config set group bill share.auto.offset.reset=earliest")
+    output = ctl(shop, "group delete bill --yes --format json")
+    assert "it repeats 4 finished jobs\n" in output and '"repeated_jobs": 4' in output
+    seen = []
+    async with chronik.running(orders.handler(group="bill")(seen.append)):
+        await shop.async_wait_for(lambda: len(seen) == 3, PATIENCE_S)
+        ctl(shop, "jobs bill run-now --delayed --yes")
+        await shop.async_wait_for(lambda: sorted(seen) == ["b", "c", "d", "e"], PATIENCE_S)
 
 
 @pytest.mark.parametrize("rule", ["share.key.order.enable=true", "share.key.latest.enable.declared=orders:true"])
