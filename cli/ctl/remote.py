@@ -9,7 +9,7 @@ import typer
 
 from cli.ctl.command import ADMIN_CHANGE, ADMIN_READ, Answer, CommandError, Exit, Session, command
 from cli.ctl.membership import YesFlag
-from cli.ctl.output import table
+from cli.ctl.output import counted, table
 
 app = typer.Typer(help="Show and verify tiered topics and the backup.", rich_markup_mode=None, no_args_is_help=True)
 
@@ -77,7 +77,8 @@ def status(session: Session, topic: Topic = "") -> Answer:
     rows = [{**row, "note": row["error"] or row["paused"]} for row in found["partitions"]]
     backup, failing = _backup_state(found["backup"])
     backup_lines = [] if topic else filter(None, (f"Backup: {backup}", (found["backup"] or {}).get("note")))
-    lines = [f"Bucket: {found['url'] or 'none (remote.url)'}", *backup_lines, *_other_prefixes(found), *table(rows, COLUMNS), *errors]
+    tiers = table(rows, COLUMNS) if rows else ["Tiered partitions: none"]
+    lines = [f"Bucket: {found['url'] or 'none (remote.url)'}", *backup_lines, *_other_prefixes(found), *tiers, *errors]
     return Answer(found, lines, Exit.FAILED if errors or (failing and not topic) or any(row["error"] for row in rows) else Exit.OK)
 
 
@@ -95,12 +96,18 @@ def verify(session: Session, topic: Topic = "") -> Answer:
                 raise CommandError(Exit.FAILED, f"topic {row['topic']} was replaced during the check; run it again")
             offset, size_bytes = step["next_offset"], size_bytes + step["size_bytes"]
             errors += [f"{row['topic']}-{row['partition']}: {error}" for error in step["errors"]]
+    count = len(found["partitions"])
+    checked = [f"{counted(count, 'tiered partition')} ({size_bytes:,} bytes)"] if count else []
+    backup_bytes = None
     if not topic and (found["backup"] is None or found["backup"]["interval_ms"]):
         backup_bytes, backup_errors = _verify_backup(session)
-        size_bytes, errors = size_bytes + backup_bytes, errors + backup_errors
-    errors, count = list(dict.fromkeys(errors)), len(found["partitions"])
-    summary = f"Partitions: {count}, bytes checked: {size_bytes:,}, problems: {len(errors)}"
-    return Answer({"partitions": count, "size_bytes": size_bytes, "errors": errors}, [*errors, summary], Exit.FAILED if errors else Exit.OK)
+        errors += backup_errors
+        checked.append(f"the backup ({backup_bytes:,} bytes)")
+    errors = list(dict.fromkeys(errors))
+    what = " and ".join(checked) or "nothing, because there is no backup and no tiered partition"
+    summary = f"Checked {what}; problems: {len(errors)}"
+    result = {"partitions": count, "size_bytes": size_bytes + (backup_bytes or 0), "backup_bytes": backup_bytes, "errors": errors}
+    return Answer(result, [*errors, summary], Exit.FAILED if errors else Exit.OK)
 
 
 @command(app, "take-over", ADMIN_CHANGE)
