@@ -253,5 +253,5 @@ def _losses(partitions: Sequence[PartitionStatus]) -> list[str]:
     return [
         *texts_of((one, missing(one)) for one in partitions),
         *texts_of((one, aborted) for one in partitions if one.open_transactions),
-        "records and offsets of groups that the source has got since the last contact are missing",
+        "records and offsets of groups that the source has received since the last contact are missing",
     ]

@@ -63,7 +63,7 @@ async def wait_for_failure(workers: Sequence[Worker], patience_s: float) -> NoRe
         blocked = next((worker for worker in workers if worker.timeouts.count and worker.is_blocked), None)
         blocked_s = 0.0 if blocked is None or is_debugged() else blocked_s + pause_s
         if blocked is not None and blocked_s > patience_s:
-            raise TopicError(f"stuck calls have taken all places: {blocked.timeouts.problem(monotonic())}")
+            raise TopicError(f"stuck calls use up the whole concurrency: {blocked.timeouts.problem(monotonic())}")
         await asyncio.sleep(pause_s)
 
 

@@ -122,11 +122,11 @@ def revert(session: Session, request: Json, quiet_for: str, yes: bool) -> Answer
     plan = _show_plan(attempt)
     names = ", ".join(plan["topics"])
     question = f"Close {names} here, and write up to {counted(plan['lag'], 'record')} and the offsets of groups to the source?"
-    session.confirm(f"Open {names} here again? The source keeps what it has got." if request["cancel"] else question, yes)
+    session.confirm(f"Open {names} here again? The source keeps what it has received." if request["cancel"] else question, yes)
     found = _until("done", attempt, session.timeout_s)
     if request["cancel"]:
         return Answer(found, [f"open for writes: {names}"])
-    counts = f"the source has got {counted(found['records'], 'record')}, and the offsets of {counted(len(found['groups']), 'group')}"
+    counts = f"the source has received {counted(found['records'], 'record')}, and the offsets of {counted(len(found['groups']), 'group')}"
     lines = [*_new_warnings(plan, found), counts, f"back in the source: {names}"]
     left_behind = found.get("left_behind", [])  # a node of 0.3.0 does not say
     return Answer(found, lines + _marked("not complete", left_behind), Exit.FAILED if left_behind else Exit.OK)

@@ -63,7 +63,7 @@ def name_of(place: Place | RecordPlace) -> str:
 def read_place(name: str) -> Place:
     found = _PLACE.fullmatch(name)
     if found is None:
-        raise ValueError(f"{name!r:.100} is not the place of a job; write TOPIC:PARTITION:OFFSET, as in orders:0:17")
+        raise ValueError(f"{name!r:.100} does not name a job; write TOPIC:PARTITION:OFFSET, as in orders:0:17")
     return Place(found[1], int(found[2]), int(found[3]))
 
 

@@ -83,7 +83,7 @@ def print_status(arguments: argparse.Namespace) -> int:
 
 def retry(arguments: argparse.Namespace) -> int:
     with _opened(arguments) as database:
-        print(f"Rows that wait again: {status.retry(database, arguments.rows or [])}")
+        print(f"Rows released for another attempt: {status.retry(database, arguments.rows or [])}")
     return 0
 
 

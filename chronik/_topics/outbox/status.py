@@ -103,7 +103,8 @@ class Status:
             age = f", the oldest for {one.oldest_seconds:.1f} s" if one.waiting else ""
             yield f"topic {one.topic}: {one.waiting} waiting{age}, {one.set_aside} set aside"
         for row in self.refused:
-            yield f"row {row.id} of topic {row.topic}: {row.error}"
+            reason = row.error.removeprefix(f"topic {row.topic}: ")
+            yield f"row {row.id} of topic {row.topic}: {reason}"
         yield from schema_notes(self.other_schemas)
         if self.is_outdated:
             yield f"note: {OUTDATED}"

@@ -135,7 +135,7 @@ async def test_stuck_calls_keep_the_places_of_the_process_and_end_it_when_they_h
     own = workers()
     async with working(own, 2):
         try:
-            with pytest.raises(chronik.TopicError, match="stuck calls have taken all places"):
+            with pytest.raises(chronik.TopicError, match="stuck calls use up the whole concurrency"):
                 await asyncio.wait_for(Running(own).wait(), WAIT_S)
             assert len(begun) == 2
         finally:

@@ -783,7 +783,7 @@ def test_a_breakpoint_does_not_end_a_process(shop, kind, flags):
             shop.wait_for("(Pdb)")
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(5)
-            assert "have taken all places" not in shop.log and "is replaced" not in shop.log
+            assert "use up the whole concurrency" not in shop.log and "is replaced" not in shop.log
             process.stdin.write(b"continue\n")
             process.stdin.flush()
             shop.wait_for("did breakpoint")

@@ -466,7 +466,7 @@ def test_a_process_whose_places_are_all_stuck_exits_and_its_calls_have_failed(ka
     numbers.send_many([1, 2])
     with started(tmp_path, kafka.celery_url(), *CHRONIK, "run", "shop") as process:
         assert process.wait(WAIT_S) == 1
-    assert "stuck calls have taken all places" in (tmp_path / "log").read_text()
+    assert "stuck calls use up the whole concurrency" in (tmp_path / "log").read_text()
     attempts = []
     kafka.run(numbers.handler(group="g")(lambda number, record: attempts.append(record.attempt)))
     assert attempts == [2, 2]

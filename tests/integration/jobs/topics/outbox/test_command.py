@@ -94,7 +94,7 @@ def test_status_metrics_retry_and_discard(kafka, any_shop, tmp_path):
         zeros = dict.fromkeys(("waiting_rows", "oldest_row_age_seconds", "unserved_rows", "relay_problem", "pruning_problem"), 0)
         assert metrics(port) == {"database_up": 1, "relay_up": 1, "set_aside_rows": 3, **zeros}
         assert "nothing was changed" in any_shop.command("discard", "--row", "2", "--row", "99", status=1)
-        assert "Rows that wait again: 2" in any_shop.command("retry")
+        assert "Rows released for another attempt: 2" in any_shop.command("retry")
         kafka.wait_for(lambda: any_shop.count("error is not null") == 3, PATIENCE_S)
         assert "deleted: 2" in any_shop.command("discard", "--all")
         kafka.wait_for(lambda: any_shop.count() == 0, PATIENCE_S)
