@@ -12,6 +12,7 @@ from chronik._celery.writing import Writer
 from chronik._jobs.client.provisioning import find_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
+from chronik._kafka.committed import log_damage
 from chronik._kafka.records.reader import Record
 
 REFRESH_S = 3.0
@@ -62,10 +63,12 @@ class Bindings:
             self._known = set()
             self._offset = 0
         if found is not None:
-            for records in Reader(self._client, self._topic, [0]).read({0: self._offset}, follow=False):
+            reader = Reader(self._client, self._topic, [0], log_damage(self._topic))
+            for records in reader.read({0: self._offset}, follow=False):
                 for _, record in records:
                     self._apply(record)
                     self._offset = record.offset + 1
+            self._offset = max(self._offset, reader.ends[0])
         self._until_s = time.monotonic() + REFRESH_S
 
     def _apply(self, record: Record) -> None:

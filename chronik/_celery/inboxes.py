@@ -22,7 +22,7 @@ from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.errors import NO_TOPIC, ClientError, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.client.retries import Backoff
-from chronik._kafka.committed import committed_records
+from chronik._kafka.committed import committed_records, log_damage
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import PartitionData
 from chronik._kafka.records.reader import Record
@@ -152,7 +152,7 @@ class Inbox:
 
     def _collect(self, tp: TopicPartition, found: PartitionData) -> None:
         with self._lock:
-            self._offsets[tp], records = committed_records(found, self._offsets[tp])
+            self._offsets[tp], records = committed_records(found, self._offsets[tp], on_damage=log_damage(tp[0]))
             self.waiting.extend(record for record in records if self._is_own(record))
             listeners = list(self._listeners) if self.waiting else []
         for on_messages in listeners:

@@ -7,7 +7,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from math import inf
 from typing import Generic, TypeVar
@@ -18,6 +18,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Found, Reader
 from chronik._kafka.client.errors import Cause, ClientError
 from chronik._kafka.client.retries import Backoff, is_retriable
+from chronik._kafka.committed import DamagedBatchError, OnDamage, log_damage
 from chronik._topics.errors import InvalidValueError, TopicError, explained, translated
 from chronik._topics.link import Destination, Link, link_to
 from chronik._topics.record import Record, received
@@ -27,6 +28,7 @@ log = logging.getLogger("chronik")
 T = TypeVar("T")
 FROM_NOW = -1
 """In place of a time: the records that arrive later, whatever the clocks say."""
+_SKIP_ADVICE = "To go on after such records, pass skip_invalid=True"
 
 
 @dataclass(frozen=True)
@@ -60,15 +62,23 @@ class Records(Generic[T]):
     def _steps(self) -> Generator[list[Record[T]], None, None]:
         """The records before an invalid one are yielded first."""
         link = link_to(self._destination)
-        with translated(), link.client() as client:
-            for found in _Scan(client, self._topic, self._since_ms, self._follows, link.timeout_s).steps():
+        on_damage = log_damage(self._topic) if self._skips_invalid else None
+        with translated(), self._damage_as_invalid(), link.client() as client:
+            for found in _Scan(client, self._topic, self._since_ms, self._follows, link.timeout_s, on_damage).steps():
                 records: list[Record[T]] = []
                 try:
                     records.extend(self._decoded(found, link))
                 except InvalidValueError as error:
                     yield records
-                    raise InvalidValueError(f"{error}. To go on after such records, pass skip_invalid=True") from None
+                    raise InvalidValueError(f"{error}. {_SKIP_ADVICE}") from None
                 yield records
+
+    @contextmanager
+    def _damage_as_invalid(self) -> Iterator[None]:
+        try:
+            yield
+        except DamagedBatchError as error:
+            raise InvalidValueError(f"topic {self._topic}: {error}. {_SKIP_ADVICE}") from None
 
     def _decoded(self, found: list[Found], link: Link) -> Iterator[Record[T]]:
         for partition, stored in found:
@@ -83,7 +93,8 @@ class Records(Generic[T]):
 class _Scan:
     """One pass over a topic. It goes on at its offsets after a failure, and with `follows` also takes up added partitions."""
 
-    def __init__(self, client: Client, topic: str, since_ms: int | None, follows: bool, timeout_s: float) -> None:
+    def __init__(self, client: Client, topic: str, since_ms: int | None, follows: bool, timeout_s: float, on_damage: OnDamage | None) -> None:
+        self._on_damage = on_damage
         self._client = client
         self._topic = topic
         self._since_ms = since_ms
@@ -131,7 +142,7 @@ class _Scan:
     def _steps_of_partitions(self) -> Iterator[list[Found]]:
         """Ends early if the topic gets more partitions."""
         numbers = list(range(len(self._client.topic(self._topic).partitions)))
-        reader = Reader(self._client, self._topic, numbers)
+        reader = Reader(self._client, self._topic, numbers, self._on_damage)
         if self._topic_id not in (None, reader.topic_id):
             raise TopicError(f"topic {self._topic} was deleted and created again while it was read")
         is_first = self._topic_id is None

@@ -172,6 +172,7 @@ def consume(
     if unknown:
         raise usage(f"--show does not know '{unknown[0]}'; its fields are {', '.join(FIELDS)}")
     from chronik._kafka.client.consuming.reader import Reader
+    from cli.ctl.damage import DamageWarnings
 
     decoder = None
     if decode:
@@ -182,7 +183,8 @@ def consume(
         numbers = sorted(one.partition_index for one in client.topic(topic).partitions)
         wants_all = not follow and group is None and count is None and last is None
         written = _written_ends(client, topic, partition or numbers, numbers) if wants_all else {}
-        reader = Reader(client, topic, partition or numbers)
+        damage = DamageWarnings(topic)
+        reader = Reader(client, topic, partition or numbers, damage.add)
         held = [f"{topic}-{number} from offset {reader.ends[number]}" for number, end in written.items() if reader.ends[number] < end]
         if held:
             warn(f"an open transaction hides the records of {', '.join(held)}; to get them, read again when it has ended")
@@ -200,7 +202,7 @@ def consume(
         else:
             from cli.ctl.group_reading import read_in_group
 
-            found = read_in_group(client, group, topic, None if follow else reader.ends, count)
+            found = read_in_group(client, group, topic, None if follow else reader.ends, count, damage.add)
         try:
             with closing(found):
                 shown = found if ids_of is None else _identified(found, ids_of)
@@ -208,6 +210,7 @@ def consume(
         except KeyboardInterrupt:
             if not follow:
                 raise
+    damage.check()
 
 
 def _identified(found: Iterator[list[Found]], topic: str) -> Iterator[list[Found]]:

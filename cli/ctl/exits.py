@@ -73,8 +73,11 @@ def explain(error: Exception) -> CommandError | None:
         return None  # the client was not used, and is slow to import
     from chronik._kafka.client.errors import DENIED, NOT_FOUND, Cause, ClientError, NetworkError, RefusedError, UnreachableError
     from chronik._kafka.client.settings.errors import SettingError
+    from chronik._kafka.records.reader import RecordError
     from cli.ctl.advice import ADVICE, FLAGS
 
+    if isinstance(error, RecordError):
+        return CommandError(Exit.FAILED, str(error))
     if not isinstance(error, ClientError):
         return None
     if isinstance(error, SettingError):

@@ -207,7 +207,8 @@ def resend(
             done = resending.resend(client, name, topic, dry_run)
     text = [f"{'dry run: would send' if dry_run else 'sent'} {counted(done.count, 'dead letter')} back from {topic}"]
     if done.missing:
-        text.append(f"left out {counted(len(done.missing), 'letter')}: the record is deleted or has moved, or the group no longer reads its topic")
+        causes = "the record is deleted, damaged or moved, or the group no longer reads its topic"
+        text.append(f"left out {counted(len(done.missing), 'letter')}: {causes}")
     text += [f"dry run: would be {remark}" if dry_run else remark for remark in done.remarks()]
     if done.unsure:
         text.append(f"to force them: chronik jobs {shlex.quote(name)} resend --force")

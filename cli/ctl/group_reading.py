@@ -13,6 +13,7 @@ from chronik._kafka.client.consuming.group_consumer import GroupConsumer
 from chronik._kafka.client.consuming.reader import Found
 from chronik._kafka.client.consuming.settings import ConsumerSettings
 from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.committed import DamagedBatchError, OnDamage
 from chronik._kafka.errors import ErrorCode
 
 POLL_S = 0.3
@@ -22,7 +23,9 @@ REBALANCE_S = 60
 """A group waits about this long for a member that has died."""
 
 
-def read_in_group(client: Client, group: str, topic: str, ends: Mapping[int, int] | None, count: int | None) -> Generator[list[Found], None, None]:
+def read_in_group(
+    client: Client, group: str, topic: str, ends: Mapping[int, int] | None, count: int | None, on_damage: OnDamage
+) -> Generator[list[Found], None, None]:
     """Yield records from the group's offsets on. They count as read when the caller asks for more, so an interrupted caller skips none.
 
     It stops after `count` records, or when the partitions of this member have reached `ends`.
@@ -32,7 +35,12 @@ def read_in_group(client: Client, group: str, topic: str, ends: Mapping[int, int
         consumer.subscribe([topic])
         progress_s = time.monotonic()
         while count != 0:
-            polled = consumer.peek(POLL_S, RECORDS_MAX if count is None else min(count, RECORDS_MAX))
+            try:
+                polled = consumer.peek(POLL_S, RECORDS_MAX if count is None else min(count, RECORDS_MAX))
+            except DamagedBatchError as error:
+                on_damage(error)
+                consumer.seek({(topic, error.partition): error.offsets.stop})
+                continue
             if polled:
                 yield [(one.tp[1], one.record) for one in polled]
                 consumer.advance(polled)

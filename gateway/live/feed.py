@@ -12,7 +12,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED, FetchOptions
 from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.partitions import TopicPartition
-from chronik._kafka.committed import committed_records, size_in_memory
+from chronik._kafka.committed import DamagedBatchError, committed_records, size_in_memory
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 from gateway.live.filters import Matches
@@ -74,7 +74,7 @@ class Feed:
                 if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                     yield self._skip_deleted(place)
                 else:
-                    yield from self._records(place, *committed_records(found, self.position[place], RECORDS_BYTES))
+                    yield from self._records(place, *committed_records(found, self.position[place], RECORDS_BYTES, self._skip_damaged))
             now = self._now_s()
             if now - self._sent_s >= (REPORT_S if self._changed else HEARTBEAT_S):
                 yield self._message([])
@@ -130,6 +130,9 @@ class Feed:
             "to": self.position[place],
             "position": self._take_position(),
         }
+
+    def _skip_damaged(self, error: DamagedBatchError) -> None:
+        self._skipped += len(error.offsets)
 
     def _may_send(self) -> bool:
         """Whether the rate allows another record."""

@@ -16,7 +16,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import Fetch, FetchOptions, FetchPosition
 from chronik._kafka.client.errors import ClientError, RefusedError, check, check_leader
 from chronik._kafka.client.producing.request import EncodedBatch, produce
-from chronik._kafka.committed import committed_records
+from chronik._kafka.committed import committed_records, log_damage
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.describe_configs import DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
@@ -107,7 +107,7 @@ class SchemasTopic:
                 continue
             check_leader(found.error_code, f"{TOPIC}-0")
             before = offset
-            offset, more = committed_records(found, offset)
+            offset, more = committed_records(found, offset, on_damage=log_damage(TOPIC))
             records += more
             if offset >= found.last_stable_offset:
                 return Chunk(records, Place(topic.topic_id, offset), anew)

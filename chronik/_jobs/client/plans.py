@@ -88,7 +88,7 @@ class Plan:
         if running:
             yield f"a worker already had {running} of them: a call that has begun, or begins within half a second, may still take effect"
         if missing:
-            causes = "the record is deleted or has moved, or the group no longer reads its topic, or you may not see that topic"
+            causes = "the record is deleted, damaged or moved, or the group no longer reads its topic, or you may not see that topic"
             yield f"{counted(missing, 'job')} stayed dead: {causes}"
         if unchanged > 0:
             since = {"run-now": "become due", "cancel": "finished or died"}.get(self.action, "been resent or discarded")

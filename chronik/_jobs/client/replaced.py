@@ -12,6 +12,7 @@ from chronik._kafka.client.administration.offsets import retained
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.partitions import TopicPartition
+from chronik._kafka.committed import ignore_damage
 
 
 class Search(NamedTuple):
@@ -25,7 +26,7 @@ class Search(NamedTuple):
 def search_newer(client: Client, tp: TopicPartition, keys: Mapping[int, bytes]) -> Search:
     """Read the partition until each of these jobs has a newer value, or to its end. `keys` has their keys by offset."""
     topic, number = tp
-    reader = Reader(client, topic, [number])
+    reader = Reader(client, topic, [number], ignore_damage)  # a damaged record never runs, so it replaces nothing
     values = NewestValues()
     wanted = set(keys.values())
     replaced: set[int] = set()

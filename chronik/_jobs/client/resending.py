@@ -22,6 +22,7 @@ from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import TOO_LARGE, RefusedError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.client.producing.producer import Producer
+from chronik._kafka.committed import ignore_damage
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.compression import Codec
 from chronik._kafka.records.reader import Record
@@ -36,7 +37,7 @@ class Resent:
 
     count: int = 0
     missing: list[Origin] = field(default_factory=list)
-    """These letters were left out: their job's record is deleted or has moved, or the group does not read its partition."""
+    """These letters were left out: their job's record is deleted, damaged or moved, or the group does not read its partition."""
     replaced: int = 0
     """So many letters were closed without a copy, because their keys have newer values under `latest`."""
     unsure: list[Origin] = field(default_factory=list)
@@ -170,21 +171,21 @@ def _unsent(client: Client, group: str, topic: str) -> Iterator[tuple[int, int, 
     """Yield a partition, the offset after some of its records, and these records."""
     numbers = [one.partition_index for one in client.topic(topic).partitions]
     done = groups.committed(client, group + PROGRESS_SUFFIX, [(topic, number) for number in numbers])
-    reader = Reader(client, topic, numbers)
+    reader = Reader(client, topic, numbers, ignore_damage)
     for number in numbers:
         for found in reader.read({number: done.get((topic, number), 0)}, follow=False):
             yield number, found[-1][1].offset + 1, [record for _, record in found]
 
 
 def originals(client: Client, origins: Iterable[Origin]) -> dict[Origin, Record]:
-    """Return those of the records that still exist."""
+    """Return those of the records that still exist, and can be read."""
     jobs: dict[Origin, Record] = {}
     for (name, number), own in groupby(sorted(origins), key=lambda origin: origin[:2]):
         topic = find_topic(client, name)
         if topic is None or number >= len(topic.partitions):
             continue
         wanted = {origin.offset: origin for origin in own}
-        reader = Reader(client, name, [number])
+        reader = Reader(client, name, [number], ignore_damage)
         reached = -1
         for offset in wanted:
             if offset > reached and (found := next(reader.read({number: offset}, follow=False), None)):

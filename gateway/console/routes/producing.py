@@ -83,7 +83,7 @@ def _resend_letter(client: Client, place: Stored, letter: Record, origin: Origin
     targets = letters.LetterList(client, origin.group, Selection(topic=place.topic, partition=place.partition, offset=place.offset)).targets()
     done = letters.resend(client, origin.group, targets)
     if done.missing:
-        raise ValueError("the job of this letter is deleted or has moved, or its group no longer reads its topic; discard the letter")
+        raise ValueError("the job of this letter is deleted, damaged or moved, or its group no longer reads its topic; discard the letter")
     if done.remarks():
         raise ValueError(f"this letter was not sent; {done.remarks()[0]}")
     if done.last_place is None:

@@ -25,6 +25,7 @@ from chronik._kafka.client.administration.offsets import EARLIEST, LATEST, list_
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.errors import RefusedError
+from chronik._kafka.committed import DamagedBatchError
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.acls import Operation, Resource
 from gateway.console.display import PARTS, Display, plain
@@ -92,11 +93,13 @@ def find(visit: Reading, search: Search) -> Response:
         return row_of(display, partition, record, PREVIEW_CHARACTERS) if matches(record) else None
 
     end_s = time.monotonic() + (TAIL_S if search.since else SEARCH_S)
-    read = partial(read_ranges, visit.client, search.topic, sieve=display.sieve(clues_of(search.filter)))
+    damaged: list[DamagedBatchError] = []
+    read = partial(read_ranges, visit.client, search.topic, on_damage=damaged.append, sieve=display.sieve(clues_of(search.filter)))
     page = Pager(read, select, backwards).page(ranges, search.rows, lambda: time.monotonic() > end_s)
     position = {number: span.stop if backwards else span.start for number, span in page.rest.items()}
     progress = {"scanned": page.scanned, "left": sum(map(len, page.rest.values()))}
-    return answer({"records": page.rows, "next": position or None, "ends": ends, **progress, "unavailable": unavailable})
+    left_out = {"unavailable": unavailable, "damaged": list(dict.fromkeys(map(str, damaged)))[:PAGE_ROWS]}
+    return answer({"records": page.rows, "next": position or None, "ends": ends, **progress, **left_out})
 
 
 @routes.get("/record")
@@ -172,13 +175,17 @@ def _lines(visit: Visit, search: Search) -> Iterator[bytes]:
             raise Refused("unavailable", f"the partitions {unavailable} have no leader", "start their nodes, or export single partitions")
         source = {"topic": search.topic, "partition_count": len(client.topic(search.topic).partitions)}
         chunk = bytearray()
-        for count, (partition, record) in enumerate(read_ranges(client, search.topic, ranges, display.sieve(clues_of(search.filter))), 1):
+        damaged: list[DamagedBatchError] = []
+        found = read_ranges(client, search.topic, ranges, damaged.append, display.sieve(clues_of(search.filter)))
+        for count, (partition, record) in enumerate(found, 1):
             if isinstance(record, Record) and matches(record):
                 chunk += exact_json.dumps({**source, **to_json(partition, record), **display.decoded_fields(record)}).encode() + b"\n"
             if len(chunk) >= EXPORT_CHUNK_BYTES or count % 1_000 == 0:  # a cancelled download is noticed only here
                 yield bytes(chunk)
                 chunk.clear()
         yield bytes(chunk)
+        if damaged:
+            raise damaged[0]
 
 
 def _attachment(name: str) -> dict[str, str]:

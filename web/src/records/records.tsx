@@ -94,9 +94,14 @@ function Results({ search, live }: { search: Search; live: boolean }) {
   );
   return (
     <Load from={found}>
-      {({ records, next, scanned, left, unavailable }) => (
+      {({ records, next, scanned, left, unavailable, damaged }) => (
         <>
           {unavailable.length > 0 && <Notice tone="warn" title={`Partitions without a leader are left out: ${unavailable.join(", ")}`} />}
+          {damaged.length > 0 && (
+            <Notice tone="warn" title="Damaged records are left out">
+              {damaged.join("; ")}
+            </Notice>
+          )}
           {found.stop && (
             <div class="toolbar">
               <progress aria-label="Progress of the search" value={scanned} max={scanned + left} />

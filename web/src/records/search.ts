@@ -36,7 +36,7 @@ export type Offsets = Record<string, Long>;
 export type Views = { key_view?: string; value_view?: string };
 export type Search = Views & { topic: string; start: string; at?: string; partition?: string; filter?: string };
 /** `next`: where the search continues, null at its end. `left`: offsets from there on. `unavailable`: partitions without a leader. */
-export type Found = { records: Row[]; next: Offsets | null; ends: Offsets; scanned: number; left: number; unavailable: number[] };
+export type Found = { records: Row[]; next: Offsets | null; ends: Offsets; scanned: number; left: number; unavailable: number[]; damaged: string[] };
 
 /** It has `stop` while the search goes on to fill the page. */
 type Results = Resource<Found> & { stop?: () => void };
@@ -72,7 +72,8 @@ export function useRecords(search: Search, position: Offsets | undefined, live: 
           setState({ ...result, stop });
           const more: Found = await request(apiUrl("records"), { ...JSON.parse(wanted), position: next, rows: PAGE_ROWS - records.length });
           const unavailable = [...new Set([...result.data.unavailable, ...more.unavailable])];
-          result.data = { ...more, unavailable, records: [...records, ...more.records], scanned: scanned + more.scanned };
+          const damaged = [...new Set([...result.data.damaged, ...more.damaged])];
+          result.data = { ...more, unavailable, damaged, records: [...records, ...more.records], scanned: scanned + more.scanned };
         }
       } catch (error) {
         result.error = asApiError(error);
@@ -97,5 +98,6 @@ export function useRecords(search: Search, position: Offsets | undefined, live: 
 
 function joined(before: Found, found: Found): Found {
   const records = [...found.records, ...before.records].slice(0, PAGE_ROWS);
-  return { ...found, records, ends: { ...before.ends, ...found.ends }, scanned: before.scanned + found.scanned };
+  const damaged = [...new Set([...found.damaged, ...before.damaged])].slice(0, PAGE_ROWS);
+  return { ...found, records, damaged, ends: { ...before.ends, ...found.ends }, scanned: before.scanned + found.scanned };
 }

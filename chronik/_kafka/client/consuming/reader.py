@@ -11,7 +11,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.committed import committed_records
+from chronik._kafka.committed import OnDamage, committed_records
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
 
@@ -20,9 +20,10 @@ Found = tuple[int, Record]
 
 
 class Reader:
-    """Reads some partitions of a topic, each from its own offset."""
+    """Reads some partitions of a topic, each from its own offset. Without `on_damage`, it raises DamagedBatchError when it reaches such a batch."""
 
-    def __init__(self, client: Client, topic: str, partitions: list[int]) -> None:
+    def __init__(self, client: Client, topic: str, partitions: list[int], on_damage: OnDamage | None = None) -> None:
+        self._on_damage = on_damage
         self._topic = topic
         self._patience_s = client.seconds
         self.topic_id = bytes(client.topic(topic).topic_id)
@@ -62,7 +63,7 @@ class Reader:
                 if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                     offsets[number] = self._fetcher.nearest(tp, offsets[number])
                     continue
-                offsets[number], records = committed_records(found, offsets[number])
+                offsets[number], records = committed_records(found, offsets[number], on_damage=self._on_damage)
                 wanted = [(number, record) for record in records if follow or record.offset < self.ends[number]]
                 if wanted:
                     yield wanted
