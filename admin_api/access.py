@@ -25,6 +25,7 @@ from broker.io import audit
 from broker.io.container import this_container
 from broker.refused import Refused
 from chronik._base.address import canonical_host
+from chronik._kafka.security.rights import grant_command, on_cluster
 
 TOKEN_PROTOCOL = "chronik.token."
 """Begins a WebSocket subprotocol with the token in base64url, without padding."""
@@ -243,4 +244,5 @@ class Gate:
             raise Refused("forbidden", "users may do this only if ACLs are enforced", "send admin.token, or switch ACLs on (docs/guides/acls.md)")
         if allowed is False:
             reason = f"ACLs do not allow User:{caller.user} to perform {rule.operation.name} on the cluster"
-            raise Refused("forbidden", reason, f"grant it with `chronik acl add USER --operation {rule.operation.name.lower()} --cluster`")
+            grant = grant_command(caller.user, on_cluster(rule.operation.flag))
+            raise Refused("forbidden", reason, f"grant it with `{grant}`")

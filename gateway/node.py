@@ -17,6 +17,7 @@ from broker.security.caller import Caller
 from chronik import _processes as processes
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.connection.connection import Connection
+from chronik._kafka.client.connection.login import Access
 from chronik._kafka.security.acls import Operation, Resource
 from wal.troubles import Trouble
 
@@ -109,7 +110,7 @@ class _TunnelClient(Client):
     """The address of a broker is ("node", its id). `broker.node.administration.tunnels` is the other side."""
 
     def __init__(self, node: Node, caller: Caller, seconds: float) -> None:
-        super().__init__([("node", node.node_id)], seconds)
+        super().__init__([("node", node.node_id)], seconds, access=Access(acts_for=caller.user))
         self._node = node
         self._caller = caller
 
@@ -124,4 +125,4 @@ class _TunnelClient(Client):
         except OSError:
             end.close()
             raise
-        return Connection(*address, self.seconds, "chronik-gateway", connected=end)
+        return Connection(*address, self.seconds, "chronik-gateway", self.access, connected=end)

@@ -30,6 +30,7 @@ from chronik._kafka.committed import committed_batches
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.gaps import Retained, skips_offsets
 from chronik._kafka.protocol._generated.fetch import PartitionData
+from chronik._kafka.security.rights import on_topic
 from chronik._sql.errors import Kind, SqlError, overtaken
 from chronik._sql.source import Fetched, Piece, Range, Topic
 
@@ -143,7 +144,8 @@ class KafkaSource:
         except ClientError as error:
             advice = self._advice
             if topic and isinstance(error, RefusedError) and error.code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
-                advice = {**advice, Cause.DENIED: f"a query needs the right READ on topic {topic}; ask an administrator for it"}
+                error.needs = self._client.access.needs(on_topic(topic, "read"))
+                advice = {**advice, Cause.DENIED: f"a query needs the right READ on topic {topic}"}
             raise SqlError(_kind(error), error.advised(advice)) from None
 
     # -- schemas --------------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from pydantic import Field
 
 from broker.security.acls import CLUSTER_NAME
 from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.security.rights import grant_command, on_cluster
 from gateway.node import Caller, Node, Refused
 
 NODES_AT_A_TIME = 16
@@ -54,7 +55,11 @@ class Visit:
 
     def check_sees_status(self) -> None:
         if not self.terms.public_status and not self.visible(Resource.CLUSTER, [CLUSTER_NAME]):
-            raise Refused("forbidden", f"ACLs do not allow User:{self.caller.user} to describe the cluster", "ask an administrator for this right")
+            raise Refused("forbidden", f"ACLs do not allow User:{self.caller.user} to describe the cluster", self.grant_advice(Operation.DESCRIBE))
+
+    def grant_advice(self, operation: Operation) -> str:
+        """Return the hint for a user who lacks this right on the cluster."""
+        return f"an administrator can grant it with `{grant_command(self.caller.user, on_cluster(operation.flag))}`"
 
     def ask_all(self, question: str, **arguments: Any) -> dict[int, Any]:
         """The answers of those nodes that give one."""

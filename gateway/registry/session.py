@@ -13,6 +13,7 @@ from functools import cache
 from broker.io import audit
 from broker.metadata.levels import not_finalized_text
 from chronik._kafka.security.acls import Operation, Resource
+from chronik._kafka.security.rights import grant_command, on_cluster, on_topic
 from gateway.node import Caller, Node
 from gateway.registry.errors import Code, RegistryError
 from gateway.registry.registration import Candidate
@@ -57,7 +58,9 @@ class Session:
 
     def check(self, operation: Operation, subject: str | None) -> None:
         if not self.may(operation, subject):
-            raise self._refusal(f"{operation.name} on " + ("the cluster" if subject is None else f"the topic {_topic_of(subject)}"))
+            right = on_cluster(operation.flag) if subject is None else on_topic(_topic_of(subject), operation.flag)
+            resource = "the cluster" if subject is None else f"the topic {_topic_of(subject)}"
+            raise self._refusal(f"{operation.name} on {resource}; grant it with `{grant_command(self._caller.user, right)}`")
 
     def may(self, operation: Operation, subject: str | None) -> bool:
         """None: the whole registry, which follows the cluster."""

@@ -14,6 +14,7 @@ from chronik._kafka.client.errors import DENIED, RefusedError, ignoring
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse
 from chronik._kafka.security.acls import Operation
+from chronik._kafka.security.rights import grant_command, on_group
 
 log = logging.getLogger("chronik")
 
@@ -99,7 +100,8 @@ class GroupSetup:
         except RefusedError as error:
             if error.code not in DENIED:
                 raise
-            advice = f"allow ALTER_CONFIGS on the group, or run `{self.command(result)}`"
+            grant = grant_command(self._client.access.user, on_group(self.name, "alter-configs"))
+            advice = f"allow ALTER_CONFIGS on the group with `{grant}`, or run `{self.command(result)}`"
             raise RefusedError(f"settings of group {self.name}", error.code, advice) from None
 
     def command(self, changes: Mapping[str, str]) -> str:

@@ -16,6 +16,7 @@ from chronik._kafka.client.errors import DENIED, RefusedError, check, ignoring
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.create_topics import CreatableTopic, CreatableTopicConfig
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
+from chronik._kafka.security.rights import on_topic
 
 MESSAGE_BYTES_MAX = 16 << 20
 UNREAD_RETENTION_MS = str(UNREAD_MS)
@@ -39,7 +40,7 @@ def find_topic(client: Client, name: str) -> MetadataResponseTopic | None:
     found: MetadataResponseTopic = client.cached(Key(METADATA, name)) or client.metadata([name]).topics[0]
     if found.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
         return None
-    check(found.error_code, f"topic {name}")
+    check(found.error_code, f"topic {name}", needs=client.access.needs(on_topic(name, "describe")))
     return found
 
 

@@ -12,6 +12,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import UnsupportedApiError, check
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
+from chronik._kafka.security.rights import on_group, on_topic
 
 _UNSUPPORTED = "this cluster cannot list or change single jobs; that needs Chronik 0.6.0 or later on all nodes"
 
@@ -34,10 +35,12 @@ def ask(client: Client, group: str, query: JobQuery) -> JobAnswer:
     asked = describe.DescribeShareGroupOffsetsRequestGroup(group_id=group, topics=[], job_query=msgspec.msgpack.encode(query))
     request = describe.DescribeShareGroupOffsetsRequest(groups=[asked])
     place = f" in {query.topic}-{query.partition}" if query.partition >= 0 else ""
+    on_topics = [on_topic(query.topic, "read")] if query.topic else []
+    needs = client.access.needs(on_group(group, "describe"), *on_topics)
 
     def attempt() -> JobAnswer:
         result = client.coordinator(group).ask(request, describe.DescribeShareGroupOffsetsResponse).groups[0]
-        check(result.error_code, f"jobs of group {group}{place}", result.error_message)
+        check(result.error_code, f"jobs of group {group}{place}", result.error_message, needs)
         if not result.job_answer:
             raise UnsupportedApiError(_UNSUPPORTED)
         return msgspec.msgpack.decode(result.job_answer, type=JobAnswer)
@@ -68,10 +71,11 @@ def _send_portion(client: Client, group: str, action: JobAction | LetterAction, 
     spans = [alter.JobOffsets(first_offset=one.start, last_offset=one.stop - 1) for one in offsets]
     change = alter.JobChange(action=action, topic_name=place.topic, topic_id=place.topic_id, partition_index=place.partition, offsets=spans)
     request = alter.AlterShareGroupOffsetsRequest(group_id=group, job_changes=[change])
+    needs = client.access.needs(on_group(group, "read"), on_topic(place.topic, "read"))
 
     def attempt() -> ActionResult:
         result = client.coordinator(group).ask(request, alter.AlterShareGroupOffsetsResponse)
-        check(result.error_code, f"{action} for jobs of group {group} in {place.topic}-{place.partition}", result.error_message)
+        check(result.error_code, f"{action} for jobs of group {group} in {place.topic}-{place.partition}", result.error_message, needs)
         if result.changed_jobs < 0:
             raise UnsupportedApiError(_UNSUPPORTED)
         return ActionResult(result.changed_jobs, result.running_jobs)

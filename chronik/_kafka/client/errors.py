@@ -1,6 +1,7 @@
 """Errors of the client. All derive from `ClientError`.
 
 Their texts state facts, and name no flag, argument or command. Each front end adds its own advice, by the `Cause` of an error.
+The one exception is the command that grants a missing right, which is the same for all.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from contextlib import contextmanager
 from enum import Enum, auto
 
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.security.rights import Needs
 
 
 class Cause(Enum):
@@ -96,7 +98,8 @@ class ClientError(Exception):
 class RefusedError(ClientError):
     """A broker returned an error. `what` was requested, `code` is Kafka's, and `message` is the text that came with it."""
 
-    def __init__(self, what: str, code: int, message: str | None = None, cause: Cause | None = None) -> None:
+    def __init__(self, what: str, code: int, message: str | None = None, cause: Cause | None = None, needs: Needs | None = None) -> None:
+        self.needs = needs
         self.what = what
         self.code = code
         self.message = message
@@ -107,7 +110,7 @@ class RefusedError(ClientError):
         super().__init__(self._text(""), cause)
 
     def __reduce__(self) -> tuple[object, ...]:
-        return type(self), (self.what, self.code, self.message, self.cause)
+        return type(self), (self.what, self.code, self.message, self.cause, self.needs)
 
     def advised(self, advice: Advice) -> str:
         return self._text(self._remedy(advice))
@@ -115,6 +118,10 @@ class RefusedError(ClientError):
     def _text(self, remedy: str) -> str:
         name = code_name(self.code)
         reason = self.message or _REASONS.get(self.code)
+        grant = None if self.needs is None else self.needs.grant(self.code)
+        if grant is not None:
+            reason = reason and reason.removesuffix(".")
+            remedy = f"; grant the right with `{grant}`{remedy}"
         if not reason or reason == name:
             return f"{self.what}: {name}{remedy}"
         return f"{self.what}: {reason}{remedy} ({name})"
@@ -160,17 +167,17 @@ class ConsumerStateError(ClientError):
     """The subscription, assignment or membership of a consumer does not allow the request."""
 
 
-def refusal(code: int, what: str, message: str | None = None, kind: type[RefusedError] = RefusedError) -> ClientError:
+def refusal(code: int, what: str, message: str | None = None, kind: type[RefusedError] = RefusedError, needs: Needs | None = None) -> ClientError:
     """The error for a code. `what` was requested: it may have happened nevertheless if the broker reports a timeout."""
     if code == ErrorCode.REQUEST_TIMED_OUT:
         return UnknownResultError(f"{what}: not finished in time. The change may still be made; look before you try again")
-    return kind(what, code, message)
+    return kind(what, code, message, needs=needs)
 
 
-def check(code: int, what: str, message: str | None = None) -> None:
+def check(code: int, what: str, message: str | None = None, needs: Needs | None = None) -> None:
     """Raise an error unless `code` is 0."""
     if code:
-        raise refusal(code, what, message)
+        raise refusal(code, what, message, needs=needs)
 
 
 @contextmanager
@@ -183,7 +190,7 @@ def ignoring(*codes: int) -> Iterator[None]:
             raise
 
 
-def check_leader(code: int, what: str, message: str | None = None) -> None:
+def check_leader(code: int, what: str, message: str | None = None, needs: Needs | None = None) -> None:
     """`check` for the response of a partition's leader."""
     if code:
-        raise refusal(code, what, message, LeaderRefusedError)
+        raise refusal(code, what, message, LeaderRefusedError, needs)

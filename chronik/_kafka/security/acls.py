@@ -43,6 +43,11 @@ class Operation(IntEnum):
     DESCRIBE_TOKENS = 14
     TWO_PHASE_COMMIT = 15
 
+    @property
+    def flag(self) -> str:
+        """Its spelling after `--operation`."""
+        return self.name.lower().replace("_", "-")
+
 
 class Permission(IntEnum):
     ANY = 1

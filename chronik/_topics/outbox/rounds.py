@@ -22,6 +22,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.produce import PartitionProduceResponse
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
+from chronik._kafka.security.rights import on_topic
 from chronik._topics.errors import explained
 from chronik._topics.outbox.finding import find_batch
 from chronik._topics.outbox.planning import Planner
@@ -184,7 +185,8 @@ class TopicRelay:
             if result.error_code in (ErrorCode.NONE, ErrorCode.DUPLICATE_SEQUENCE_NUMBER):
                 work.stored += work.unfinished.pop(number).ids
                 continue
-            error = refusal(result.error_code, f"topic {self._topic}", result.error_message, LeaderRefusedError)
+            needs = client.access.needs(on_topic(self._topic, "write"))
+            error = refusal(result.error_code, f"topic {self._topic}", result.error_message, LeaderRefusedError, needs)
             if result.error_code in _FAULTS_OF_ROWS | _OUTDATED:
                 self._give_up(client, work, work.unfinished[number], error, result)
             else:

@@ -22,10 +22,11 @@ from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.consuming.reader import Reader
 from chronik._kafka.client.errors import check_leader, ignoring
 from chronik._kafka.client.producing.request import EncodedBatch, produce
-from chronik._kafka.committed import committed_records
+from chronik._kafka.committed import committed_records, ignore_damage
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
+from chronik._kafka.security.rights import on_topic
 from chronik._topics.schedules.states import CLOCK_SKEW_S
 from chronik._topics.times import EPOCH
 
@@ -117,7 +118,7 @@ def _last_states(client: Client, ends: dict[str, tuple[bytes, int]]) -> dict[str
     states = {}
     for (name, number), found in fetched:
         _, end = ends[name]
-        next_offset, records = committed_records(found, offsets[name, number])
+        next_offset, records = committed_records(found, offsets[name, number], on_damage=ignore_damage)
         if next_offset == end and not found.error_code:
             states[name] = newest_state(list(records))
     return states
@@ -150,7 +151,7 @@ class Store:
         self._topic = topic
 
     def look(self) -> Look:
-        reader = Reader(self._client, self._topic, [0])
+        reader = Reader(self._client, self._topic, [0], ignore_damage)  # like any record that is no state
         end = reader.ends[0]
         state = _newest_state(reader)
         offset = end if state is None or state.run is None else state.run.offset
@@ -191,7 +192,8 @@ class Store:
         """Return its offset. It needs no idempotent producer, because a second copy of a record is invalid anyway."""
         tp = self._topic, 0
         result = produce(self._client, self._leader(), {tp: batch})[tp]
-        check_leader(result.error_code, f"write records to {self._topic}", result.error_message)
+        needs = self._client.access.needs(on_topic(self._topic, "write"))
+        check_leader(result.error_code, f"write records to {self._topic}", result.error_message, needs)
         return result.base_offset
 
 

@@ -63,7 +63,7 @@ def cancel(visit: Changing, body: Cancel) -> Response:
 
 
 def _forbidden(visit: Visit) -> Refused:
-    return Refused("forbidden", _lacking_right(visit), "ask an administrator for this right")
+    return Refused("forbidden", _lacking_right(visit), visit.grant_advice(Operation.ALTER))
 
 
 def _lacking_right(visit: Visit) -> str:

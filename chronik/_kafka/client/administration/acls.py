@@ -9,6 +9,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import check
 from chronik._kafka.protocol._generated import create_acls, delete_acls, describe_acls
 from chronik._kafka.security.acls import Acl, AclFilter, Operation, Pattern, Permission, Resource
+from chronik._kafka.security.rights import on_cluster
 
 Row = dict[str, Any]
 
@@ -56,7 +57,7 @@ def find(client: Client, wanted: AclFilter) -> list[Row]:
 
     def attempt() -> list[Row]:
         found = client.any().ask(request, describe_acls.DescribeAclsResponse)
-        check(found.error_code, "list ACLs", found.error_message)
+        check(found.error_code, "list ACLs", found.error_message, client.access.needs(on_cluster("describe")))
         return _rows(
             Acl(one.resource_type, one.resource_name, one.pattern_type, acl.principal, acl.host, acl.operation, acl.permission_type)
             for one in found.resources
@@ -84,7 +85,7 @@ def add(client: Client, acls: Sequence[Acl]) -> list[Row]:
     def attempt() -> None:
         found = client.controller().ask(create_acls.CreateAclsRequest(creations=creations), create_acls.CreateAclsResponse)
         for one in found.results:
-            check(one.error_code, "add ACLs", one.error_message)
+            check(one.error_code, "add ACLs", one.error_message, client.access.needs(on_cluster("alter")))
 
     client.retry(attempt)
     return _rows(acls)
@@ -97,7 +98,7 @@ def remove(client: Client, filters: Sequence[AclFilter]) -> list[Row]:
     def attempt() -> list[Row]:
         found = client.controller().ask(delete_acls.DeleteAclsRequest(filters=asked), delete_acls.DeleteAclsResponse)
         for one in found.filter_results:
-            check(one.error_code, "remove ACLs", one.error_message)
+            check(one.error_code, "remove ACLs", one.error_message, client.access.needs(on_cluster("alter")))
             for acl in one.matching_acls:
                 check(acl.error_code, "remove ACLs", acl.error_message)
         return _rows(

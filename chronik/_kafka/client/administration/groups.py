@@ -13,6 +13,7 @@ from chronik._kafka.client.errors import Cause, ClientError, RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import delete_groups, list_groups, offset_commit, offset_delete, offset_fetch
+from chronik._kafka.security.rights import on_group, on_topic
 
 Row = dict[str, Any]
 
@@ -92,11 +93,12 @@ def committed_with_metadata(
     def attempt() -> dict[TopicPartition, Committed]:
         connection = client.coordinator(group) if node is None else client.broker(node)
         answer = connection.ask(request, offset_fetch.OffsetFetchResponse, ONE_GROUP_VERSION)
-        check(answer.error_code, f"offsets of group {group}")
+        check(answer.error_code, f"offsets of group {group}", needs=client.access.needs(on_group(group, "describe")))
         found = {}
         for topic in answer.topics:
             for partition in topic.partitions:
-                check(partition.error_code, f"offset of group {group} for {topic.name}-{partition.partition_index}")
+                needs = client.access.needs(on_group(group, "describe"), on_topic(topic.name, "describe"))
+                check(partition.error_code, f"offset of group {group} for {topic.name}-{partition.partition_index}", needs=needs)
                 if partition.committed_offset >= 0:
                     found[topic.name, partition.partition_index] = Committed(partition.committed_offset, partition.metadata or "")
         return found
@@ -202,9 +204,10 @@ def _commit(client: Client, group: str, offsets: Mapping[TopicPartition, int]) -
     def attempt() -> None:
         answer = client.coordinator(group).ask(request, offset_commit.OffsetCommitResponse, BY_NAME_VERSION)
         for topic in answer.topics:
+            needs = client.access.needs(on_group(group, "read"), on_topic(topic.name, "read"))
             for partition in topic.partitions:
                 why = "a consumer has joined the group; stop it first" if partition.error_code == ErrorCode.UNKNOWN_MEMBER_ID else None
-                check(partition.error_code, f"change the offset of group {group} for {topic.name}-{partition.partition_index}", why)
+                check(partition.error_code, f"change the offset of group {group} for {topic.name}-{partition.partition_index}", why, needs=needs)
 
     client.retry(attempt)
 
@@ -218,7 +221,7 @@ def delete(client: Client, group: str) -> None:
         if answer.error_code == ErrorCode.GROUP_ID_NOT_FOUND:
             raise RefusedError(f"delete group {group}", answer.error_code, _NO_GROUP, Cause.NO_GROUP)
         why = "it has members; stop its consumers first" if answer.error_code == ErrorCode.NON_EMPTY_GROUP else answer.error_message
-        check(answer.error_code, f"delete group {group}", why)
+        check(answer.error_code, f"delete group {group}", why, needs=client.access.needs(on_group(group, "delete")))
 
     client.retry(attempt, repeatable=False)
 
@@ -228,12 +231,13 @@ def delete_offsets(client: Client, group: str, topic: str, numbers: Iterable[int
     partitions = [offset_delete.OffsetDeleteRequestPartition(partition_index=number) for number in numbers]
     request = offset_delete.OffsetDeleteRequest(group_id=group, topics=[offset_delete.OffsetDeleteRequestTopic(name=topic, partitions=partitions)])
     what = f"take topic {topic} out of group {group}"
+    needs = client.access.needs(on_group(group, "delete"), on_topic(topic, "read"))
 
     def attempt() -> None:
         answer = client.coordinator(group).ask(request, offset_delete.OffsetDeleteResponse)
-        check(answer.error_code, what)
+        check(answer.error_code, what, needs=needs)
         for one in answer.topics[0].partitions:
-            check(one.error_code, what)
+            check(one.error_code, what, needs=needs)
 
     client.retry(attempt)
 

@@ -15,6 +15,7 @@ from chronik._kafka.protocol._generated.list_offsets import (
     ListOffsetsResponse,
     ListOffsetsTopic,
 )
+from chronik._kafka.security.rights import on_topic
 
 EARLIEST, LATEST = -2, -1
 
@@ -46,7 +47,8 @@ def _ask(
             answer = client.broker(node, tps).ask(request, ListOffsetsResponse)
             for topic in answer.topics:
                 for partition in topic.partitions:
-                    check_leader(partition.error_code, f"offsets of {topic.name}-{partition.partition_index}")
+                    needs = client.access.needs(on_topic(topic.name, "describe"))
+                    check_leader(partition.error_code, f"offsets of {topic.name}-{partition.partition_index}", needs=needs)
                     found[topic.name, partition.partition_index] = partition
         return found
 

@@ -6,6 +6,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import check, check_leader
 from chronik._kafka.protocol._generated import alter_partition_reassignments as reassignments
 from chronik._kafka.protocol._generated import delete_records as deletion
+from chronik._kafka.security.rights import on_cluster, on_topic
 
 
 def delete_records(client: Client, topic: str, offsets: dict[int, int]) -> None:
@@ -17,7 +18,8 @@ def delete_records(client: Client, topic: str, offsets: dict[int, int]) -> None:
             own = [deletion.DeleteRecordsPartition(partition_index=number, offset=left[number]) for _, number in tps]
             request = deletion.DeleteRecordsRequest(topics=[deletion.DeleteRecordsTopic(name=topic, partitions=own)], timeout_ms=client.timeout_ms)
             for found in client.broker(leader, tps).ask(request, deletion.DeleteRecordsResponse).topics[0].partitions:
-                check_leader(found.error_code, f"delete records of {topic}-{found.partition_index}")
+                needs = client.access.needs(on_topic(topic, "delete"))
+                check_leader(found.error_code, f"delete records of {topic}-{found.partition_index}", needs=needs)
                 del left[found.partition_index]
 
     client.retry(attempt)
@@ -32,8 +34,8 @@ def move(client: Client, topic: str, partition: int, replicas: list[int]) -> Non
 
     def attempt() -> None:
         response = client.controller().ask(request, reassignments.AlterPartitionReassignmentsResponse)
-        check(response.error_code, f"move {topic}-{partition}", response.error_message)
+        check(response.error_code, f"move {topic}-{partition}", response.error_message, client.access.needs(on_cluster("alter")))
         found = response.responses[0].partitions[0]
-        check(found.error_code, f"move {topic}-{partition}", found.error_message)
+        check(found.error_code, f"move {topic}-{partition}", found.error_message, client.access.needs(on_cluster("alter")))
 
     client.retry(attempt)

@@ -9,6 +9,7 @@ from chronik._kafka.client.errors import check
 from chronik._kafka.protocol._generated import alter_client_quotas as alter
 from chronik._kafka.protocol._generated import describe_client_quotas as describe
 from chronik._kafka.security.quotas import Entity, Quotas, entity_of
+from chronik._kafka.security.rights import on_cluster
 
 
 def find(client: Client) -> Quotas:
@@ -16,7 +17,7 @@ def find(client: Client) -> Quotas:
 
     def attempt() -> Quotas:
         found = client.any().ask(describe.DescribeClientQuotasRequest(components=[]), describe.DescribeClientQuotasResponse)
-        check(found.error_code, "list quotas", found.error_message)
+        check(found.error_code, "list quotas", found.error_message, client.access.needs(on_cluster("describe-configs")))
         return {
             entity_of((part.entity_type, part.entity_name) for part in entry.entity): {one.key: one.value for one in entry.values}
             for entry in found.entries or ()
@@ -34,6 +35,6 @@ def change(client: Client, entity: Entity, values: Mapping[str, float | None]) -
 
     def attempt() -> None:
         for result in client.any().ask(alter.AlterClientQuotasRequest(entries=[entry]), alter.AlterClientQuotasResponse).entries:
-            check(result.error_code, "change quotas", result.error_message)
+            check(result.error_code, "change quotas", result.error_message, client.access.needs(on_cluster("alter-configs")))
 
     client.retry(attempt)

@@ -12,6 +12,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import alter_share_group_offsets as alter
 from chronik._kafka.protocol._generated import delete_share_group_offsets as delete
 from chronik._kafka.protocol._generated import describe_share_group_offsets as describe
+from chronik._kafka.security.rights import on_group, on_topic
 
 
 class Position(NamedTuple):
@@ -32,7 +33,7 @@ def positions(client: Client, group: str) -> dict[TopicPartition, Position]:
 
     def attempt() -> dict[TopicPartition, Position]:
         answer = client.coordinator(group).ask(request, describe.DescribeShareGroupOffsetsResponse).groups[0]
-        check(answer.error_code, f"offsets of group {group}", answer.error_message)
+        check(answer.error_code, f"offsets of group {group}", answer.error_message, client.access.needs(on_group(group, "describe")))
         found = {}
         for topic in answer.topics:
             for one in topic.partitions:
@@ -62,7 +63,8 @@ def forget_topic(client: Client, group: str, topic: str) -> bool:
         result = answer if answer.error_code else answer.responses[0]
         if result.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION):
             return False
-        check(result.error_code, f"take topic {topic} out of group {group}", result.error_message)
+        needs = client.access.needs(on_group(group, "delete"), on_topic(topic, "read"))
+        check(result.error_code, f"take topic {topic} out of group {group}", result.error_message, needs)
         return True
 
     return client.retry(attempt, repeatable=False)
@@ -81,9 +83,10 @@ def reset(client: Client, group: str, offsets: Mapping[TopicPartition, int], kee
 
     def attempt() -> None:
         answer = client.coordinator(group).ask(request, alter.AlterShareGroupOffsetsResponse)
-        check(answer.error_code, f"change the offsets of group {group}", answer.error_message)
+        check(answer.error_code, f"change the offsets of group {group}", answer.error_message, client.access.needs(on_group(group, "read")))
         for result in answer.responses:
+            needs = client.access.needs(on_topic(result.topic_name, "read"))
             for one in result.partitions:
-                check(one.error_code, f"change the offset of group {group} for {result.topic_name}-{one.partition_index}", one.error_message)
+                check(one.error_code, f"change the offset of group {group} for {result.topic_name}-{one.partition_index}", one.error_message, needs)
 
     client.retry(attempt)

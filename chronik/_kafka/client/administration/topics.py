@@ -14,6 +14,7 @@ from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import create_partitions, create_topics, delete_topics, describe_configs, incremental_alter_configs
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
+from chronik._kafka.security.rights import Needs, on_cluster, on_group, on_topic
 
 Row = dict[str, Any]
 
@@ -72,6 +73,8 @@ def create(client: Client, name: str, partitions: int, replicas: int, config: Ma
     def known() -> Row:
         found = client.metadata([name]).topics[0]
         missing = found.error_code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION or any(partition.leader_id < 0 for partition in found.partitions)
+        if found.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED:
+            raise RefusedError(f"topic {name} was created, but is hidden", found.error_code, needs=client.access.needs(on_topic(name, "describe")))
         check(ErrorCode.LEADER_NOT_AVAILABLE if missing else found.error_code, f"topic {name} was created, but has no leaders yet")
         return summary(found)
 
@@ -84,7 +87,7 @@ def request_creation(client: Client, topic: create_topics.CreatableTopic, valida
 
     def attempt() -> create_topics.CreatableTopicResult:
         answer = client.controller().ask(request, create_topics.CreateTopicsResponse).topics[0]
-        check(answer.error_code, f"create topic {topic.name}", answer.error_message)
+        check(answer.error_code, f"create topic {topic.name}", answer.error_message, client.access.needs(on_topic(topic.name, "create")))
         return answer
 
     return client.retry(attempt, repeatable=False)
@@ -100,7 +103,8 @@ def request_missing(client: Client, wanted: Sequence[create_topics.CreatableTopi
     def attempt() -> None:
         for answer in client.controller().ask(request, create_topics.CreateTopicsResponse).topics:
             if answer.error_code != ErrorCode.TOPIC_ALREADY_EXISTS:
-                check(answer.error_code, f"create topic {answer.name}", answer.error_message)
+                needs = client.access.needs(on_topic(answer.name, "create"))
+                check(answer.error_code, f"create topic {answer.name}", answer.error_message, needs)
 
     client.retry(attempt, repeatable=False)
 
@@ -113,7 +117,7 @@ def add_partitions(client: Client, name: str, count: int) -> None:
 
     def attempt() -> None:
         answer = client.controller().ask(request, create_partitions.CreatePartitionsResponse).results[0]
-        check(answer.error_code, f"add partitions to topic {name}", answer.error_message)
+        check(answer.error_code, f"add partitions to topic {name}", answer.error_message, client.access.needs(on_topic(name, "alter")))
 
     client.retry(attempt, repeatable=False)
 
@@ -126,7 +130,8 @@ def delete(client: Client, names: Sequence[str]) -> None:
         answers = client.controller().ask(request, delete_topics.DeleteTopicsResponse, BY_NAME_VERSION).responses
         request.topic_names = [answer.name or "" for answer in answers if answer.error_code]  # a quota may refuse only some
         for answer in answers:
-            check(answer.error_code, f"delete topic {answer.name}", answer.error_message)
+            needs = client.access.needs(on_topic(answer.name or "", "delete"))
+            check(answer.error_code, f"delete topic {answer.name}", answer.error_message, needs)
 
     client.retry(attempt, repeatable=False)
 
@@ -173,7 +178,7 @@ def held(client: Client, name: str) -> Row:
 
     def attempt() -> Row:
         found = _connection(client, "topic", name).ask(request, describe_configs.DescribeConfigsResponse).results[0]
-        check(found.error_code, f"topic {name}", found.error_message)
+        check(found.error_code, f"topic {name}", found.error_message, client.access.needs(on_topic(name, "describe-configs")))
         return {"held_bytes": found.held_bytes, "held_for": list(found.held_for)}
 
     return client.retry(attempt)
@@ -188,7 +193,7 @@ def describe_settings(client: Client, kind: str, name: str, with_synonyms: bool 
 
     def attempt() -> list[describe_configs.DescribeConfigsResourceResult]:
         found = _connection(client, kind, name).ask(request, describe_configs.DescribeConfigsResponse).results[0]
-        check(found.error_code, f"settings of {kind} {name}", found.error_message)
+        check(found.error_code, f"settings of {kind} {name}", found.error_message, _needs(client, kind, name, "describe-configs"))
         return sorted(found.configs, key=lambda config: config.name)
 
     return client.retry(attempt)
@@ -207,7 +212,7 @@ def change_settings(
 
     def attempt() -> None:
         found = _connection(client, kind, name).ask(request, incremental_alter_configs.IncrementalAlterConfigsResponse).responses[0]
-        check(found.error_code, f"change settings of {kind} {name}", found.error_message)
+        check(found.error_code, f"change settings of {kind} {name}", found.error_message, _needs(client, kind, name, "alter-configs"))
 
     try:
         client.retry(attempt)
@@ -222,6 +227,15 @@ def _connection(client: Client, kind: str, name: str) -> Any:
     if not name.isdigit():
         raise RefusedError(f"broker '{name}'", ErrorCode.INVALID_REQUEST, f"give the id of the broker, a number, or {ALL_BROKERS}")
     return client.broker(int(name))
+
+
+def _needs(client: Client, kind: str, name: str, operation: str) -> Needs:
+    """The settings of brokers and of client metrics belong to the cluster."""
+    if kind == "topic":
+        return client.access.needs(on_topic(name, operation))
+    if kind == "group":
+        return client.access.needs(on_group(name, operation))
+    return client.access.needs(on_cluster(operation))
 
 
 def _resource_name(kind: str, name: str) -> str:

@@ -13,6 +13,7 @@ from chronik._kafka.protocol._generated.describe_user_scram_credentials import (
     DescribeUserScramCredentialsResponse,
 )
 from chronik._kafka.security.credentials import ITERATIONS, SALT_BYTES, SHA_256, SHA_512, salted_password
+from chronik._kafka.security.rights import on_cluster
 
 _MECHANISMS = {1: SHA_256, 2: SHA_512}
 
@@ -20,9 +21,9 @@ _MECHANISMS = {1: SHA_256, 2: SHA_512}
 def find(client: Client) -> dict[str, list[str]]:
     """The mechanisms of each user."""
     found = client.retry(lambda: client.any().ask(DescribeUserScramCredentialsRequest(users=None), DescribeUserScramCredentialsResponse))
-    check(found.error_code, "list users", found.error_message)
+    check(found.error_code, "list users", found.error_message, client.access.needs(on_cluster("describe")))
     for one in found.results:
-        check(one.error_code, "list users", one.error_message)
+        check(one.error_code, "list users", one.error_message, client.access.needs(on_cluster("describe")))
     return {one.user: [_MECHANISMS[info.mechanism] for info in one.credential_infos] for one in found.results}
 
 
@@ -47,6 +48,6 @@ def delete(client: Client, name: str) -> None:
 def _change(client: Client, request: alter.AlterUserScramCredentialsRequest) -> None:
     def attempt() -> None:
         for result in client.any().ask(request, alter.AlterUserScramCredentialsResponse).results:
-            check(result.error_code, f"change user {result.user}", result.error_message)
+            check(result.error_code, f"change user {result.user}", result.error_message, client.access.needs(on_cluster("alter")))
 
     client.retry(attempt, repeatable=False)

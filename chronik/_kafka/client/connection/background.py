@@ -97,6 +97,7 @@ class BackgroundClient(BackgroundJobs):
     def __init__(self, client: Client, wake: threading.Event | Wakeup) -> None:
         super().__init__(partial(run_on_thread, client), wake.set)
         self._client = client
+        self.access = client.access
 
     def finish(self) -> None:
         """Wait for the job, and collect it."""

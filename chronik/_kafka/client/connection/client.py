@@ -35,6 +35,7 @@ from chronik._kafka.client.partitions import TopicPartition, by_topic
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorRequest, FindCoordinatorResponse
 from chronik._kafka.protocol._generated.metadata import MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic
+from chronik._kafka.security.rights import on_group, on_topic
 from chronik._values.address import read_addresses
 
 IDLE_S_MAX = 10.0
@@ -320,7 +321,7 @@ class Client:
     def topic(self, name: str) -> MetadataResponseTopic:
         """Raises RefusedError if it does not exist."""
         found = self.metadata([name]).topics[0]
-        check_topic(name, found.error_code)
+        check_topic(name, found.error_code, needs=self.access.needs(on_topic(name, "describe")))
         return found
 
     def topics_by_id(self, ids: Collection[bytes]) -> dict[bytes, MetadataResponseTopic]:
@@ -357,7 +358,7 @@ class Client:
         if len(found) < len(wanted):
             found |= self.snapshot(wanted.keys() - found.keys()).topics
         for name in wanted:
-            check_topic(name, found[name].error_code)
+            check_topic(name, found[name].error_code, needs=self.access.needs(on_topic(name, "describe")))
         return found
 
     def leaders(self, tps: Collection[TopicPartition]) -> dict[int, list[TopicPartition]]:
@@ -388,7 +389,7 @@ class Client:
             return prefetched
         request = FindCoordinatorRequest(key=group, key_type=0)
         found = self.any().ask(request, FindCoordinatorResponse, FIND_COORDINATOR_VERSION)
-        check(found.error_code, f"coordinator of group {group}", found.error_message)
+        check(found.error_code, f"coordinator of group {group}", found.error_message, self.access.needs(on_group(group, "describe")))
         return found
 
 

@@ -45,6 +45,7 @@ class Connection:
         """`connected`: a socket that already leads to the broker."""
         self.address = join_address(host, port)
         self._session = ClientSession(client_id)
+        self.access = access
         self._login = access.login
         self._socket = connected or socket.create_connection((host, port), seconds)
         if connected is None:

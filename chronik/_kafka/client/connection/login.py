@@ -6,13 +6,26 @@ from dataclasses import dataclass
 from ssl import SSLContext
 
 from chronik._kafka.security.logging_in import Login, ScramClient, plain_token
+from chronik._kafka.security.rights import UNKNOWN_USER, Needs, Right
 
 __all__ = ["Access", "Login", "ScramClient", "plain_token"]
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """`tls`: None = the connection is not encrypted."""
+    """`tls`: None = the connection is not encrypted. `acts_for`: the user of a gateway's client, which needs no login."""
 
     login: Login | None = None
     tls: SSLContext | None = None
+    acts_for: str = ""
+
+    @property
+    def user(self) -> str:
+        """The name in ACLs, or a placeholder."""
+        if self.login is None or self.login.delegated:
+            return self.acts_for or UNKNOWN_USER
+        return self.login.user or UNKNOWN_USER
+
+    def needs(self, *rights: Right) -> Needs:
+        """Return these rights as the needs of this client's user."""
+        return Needs(self.user, rights)

@@ -13,6 +13,7 @@ from chronik._kafka.client.errors import Cause, RefusedError, check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.metadata import MetadataResponsePartition, MetadataResponseTopic
+from chronik._kafka.security.rights import Needs
 
 AGE_S_MAX = 30.0
 """Added partitions are found after this time. A new leader is found at the first error."""
@@ -22,11 +23,11 @@ DOUBTED_AGE_S_MAX = 0.5
 Address = tuple[str, int]
 
 
-def check_topic(name: str, code: int) -> None:
+def check_topic(name: str, code: int, needs: Needs | None = None) -> None:
     """Raise the error of a topic in a response to Metadata."""
     if code == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
         raise RefusedError(f"topic {name}", code, "there is no such topic", Cause.NO_TOPIC)
-    check(code, f"topic {name}")
+    check(code, f"topic {name}", needs=needs)
 
 
 @dataclass(frozen=True, slots=True)

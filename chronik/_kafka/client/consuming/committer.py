@@ -24,6 +24,7 @@ from chronik._kafka.protocol._generated.offset_commit import (
     OffsetCommitRequestTopic,
     OffsetCommitResponse,
 )
+from chronik._kafka.security.rights import on_group, on_topic
 
 log = logging.getLogger(__name__)
 
@@ -152,11 +153,12 @@ def _send(
     unknown = set()
     for topic in answer.topics:
         name = topic.name or names[topic.topic_id]
+        needs = client.access.needs(on_group(group, "read"), on_topic(name, "read"))
         for one in topic.partitions:
             if one.error_code in NO_TOPIC:
                 unknown.add((name, one.partition_index))
             else:
-                check(one.error_code, f"commit the offset of group {group} for {name}-{one.partition_index}")
+                check(one.error_code, f"commit the offset of group {group} for {name}-{one.partition_index}", needs=needs)
     if unknown:
         _check_missing(client, unknown, topic_ids)
     return unknown

@@ -16,6 +16,7 @@ from chronik._kafka.client.errors import TopicReplacedError, check_leader
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.fetch import PartitionData
+from chronik._kafka.security.rights import on_topic
 
 DEFAULTS = FetchOptions()
 
@@ -109,5 +110,5 @@ class Fetcher:
         wanted = [(tp, found) for tp, found in result.partitions if offsets.get(tp) == fetch.positions[tp].offset]
         for (name, number), found in wanted:
             if found.error_code != ErrorCode.OFFSET_OUT_OF_RANGE:
-                check_leader(found.error_code, f"records of {name}-{number}")
+                check_leader(found.error_code, f"records of {name}-{number}", needs=fetch.connection.access.needs(on_topic(name, "read")))
         return wanted

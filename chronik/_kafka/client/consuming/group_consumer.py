@@ -31,6 +31,7 @@ from chronik._kafka.client.errors import DENIED, ClientError, ConsumerStateError
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.client.retries import QUICK_PAUSE_S, is_retriable
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.security.rights import on_topic
 
 FETCH_WAIT_MS = 500
 STEP_S = 0.25
@@ -347,7 +348,7 @@ class GroupConsumer:
         for name in self._topics & metadata.topics.keys():
             code = metadata.topics[name].error_code
             if code in DENIED or code == ErrorCode.INVALID_TOPIC_EXCEPTION:
-                self._failure = RefusedError(f"topic {name}", code)
+                self._failure = RefusedError(f"topic {name}", code, needs=self._client.access.needs(on_topic(name, "read")))
                 self._forget_metadata()
 
     def _may_read(self) -> bool:

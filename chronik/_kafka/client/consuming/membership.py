@@ -23,6 +23,7 @@ from chronik._kafka.protocol._generated.heartbeat import HeartbeatRequest, Heart
 from chronik._kafka.protocol._generated.join_group import JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse
 from chronik._kafka.protocol._generated.leave_group import LeaveGroupRequest, LeaveGroupResponse
 from chronik._kafka.protocol._generated.sync_group import SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse
+from chronik._kafka.security.rights import on_group
 
 PROTOCOL_TYPE = "consumer"
 ONE_MEMBER_VERSION = 2
@@ -68,6 +69,7 @@ class Membership:
         self.status = Status()
         self._client = client
         self._group = group
+        self._needs = client.access.needs(on_group(group, "read"))
         self._session_timeout_ms = session_timeout_ms
         self._rebalance_timeout_ms = rebalance_timeout_ms
         self._wake = wake
@@ -175,7 +177,7 @@ class Membership:
         assert status.generation is not None
         self._plan_heartbeat()
         request = HeartbeatRequest(group_id=self._group, generation_id=status.generation.number, member_id=status.generation.member_id)
-        check(self._connection().ask(request, HeartbeatResponse).error_code, f"heartbeat of group {self._group}")
+        check(self._connection().ask(request, HeartbeatResponse).error_code, f"heartbeat of group {self._group}", needs=self._needs)
 
     def _join(self, topics: frozenset[str]) -> None:
         """One attempt. A rebalance may outlast the client's timeout; the next request then takes the place of this one."""
@@ -193,7 +195,7 @@ class Membership:
             self._member_id = joined.member_id
         if joined.error_code == ErrorCode.MEMBER_ID_REQUIRED or self._is_stopped:
             return
-        check(joined.error_code, f"join group {self._group}", _REASONS.get(joined.error_code))
+        check(joined.error_code, f"join group {self._group}", _REASONS.get(joined.error_code), needs=self._needs)
         generation = self._sync(joined, topics)
         self._plan_heartbeat()
         self._replace(self.status, Status(generation))
@@ -217,5 +219,5 @@ class Membership:
             assignments=[SyncGroupRequestAssignment(member_id=one, assignment=assignors.write_assignment(assigned[one])) for one in assigned],
         )
         synced = self._connection().ask(request, SyncGroupResponse)
-        check(synced.error_code, f"join group {self._group}")
+        check(synced.error_code, f"join group {self._group}", needs=self._needs)
         return Generation(joined.member_id, joined.generation_id, topics, frozenset(assignors.read_assignment(synced.assignment)), counts)

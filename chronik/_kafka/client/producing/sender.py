@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from chronik._clock import monotonic
 from chronik._kafka.client.connection.client import Client
+from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.errors import Cause, ClientError, InvalidResponseError, LeaderRefusedError, RefusedError, refusal
 from chronik._kafka.client.producing.clocks import maybe_check_clock
@@ -24,6 +25,7 @@ from chronik._kafka.client.producing.topic_queue import DOUBT_S, TopicQueue
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.produce import PartitionProduceResponse
 from chronik._kafka.records.builder import build_batch
+from chronik._kafka.security.rights import Needs, on_topic
 
 REQUEST_BYTES = 8 << 20
 """No further batch is added to a request of this size."""
@@ -76,7 +78,7 @@ class Sender:
             now_s = monotonic()
             name = delivery.topic
             if name not in self._topics:
-                self._topics[name] = TopicQueue(name)
+                self._topics[name] = TopicQueue(name, self._needs_for(name))
             topic = self._topics[name]
             self._busy[name] = topic
             has_id = self._epochs.upcoming is not None
@@ -197,7 +199,7 @@ class Sender:
             results = produce(client, node, {queue.tp: one for queue, one in encoded.items()}) if encoded else {}
         except Exception as error:  # noqa: BLE001 - the callers get it
             return outcomes | dict.fromkeys(encoded, error)
-        return outcomes | {queue: _outcome(queue, results.get(queue.tp)) for queue in encoded}
+        return outcomes | {queue: _outcome(self._client.access, queue, results.get(queue.tp)) for queue in encoded}
 
     def _encode(self, batch: Batch) -> bytearray:
         packed = batch.packed
@@ -273,6 +275,11 @@ class Sender:
                 del self._busy[name]
         self._topics = {name: topic for name, topic in self._topics.items() if name in self._busy or now_s - topic.used_s < IDLE_S}
 
+    def _needs_for(self, topic: str) -> Needs:
+        """A broker also refuses to describe a missing topic that it was asked to create, if the user may not create it."""
+        right = on_topic(topic, "write", "create") if self._creates_topics else on_topic(topic, "write")
+        return self._client.access.needs(right)
+
     def _read_metadata(self, client: Client, names: list[str]) -> Mapping[str, TopicMetadata | Exception] | Exception:
         """Also gets a producer id if one is needed. A topic that is missing or forbidden says more than a refused id."""
         try:
@@ -299,9 +306,10 @@ class Sender:
         return RefusedError(f"topic {topic.name}", ErrorCode.LEADER_NOT_AVAILABLE)
 
 
-def _outcome(queue: PartitionQueue, result: PartitionProduceResponse | None) -> Outcome:
+def _outcome(access: Access, queue: PartitionQueue, result: PartitionProduceResponse | None) -> Outcome:
     if result is None:
         return InvalidResponseError(f"a broker has not said whether it has written the records of {queue.tp[0]}-{queue.tp[1]}")
     if result.error_code in (ErrorCode.NONE, ErrorCode.DUPLICATE_SEQUENCE_NUMBER):
         return result.base_offset
-    return refusal(result.error_code, f"write records to {queue.tp[0]}-{queue.tp[1]}", result.error_message, LeaderRefusedError)
+    needs = access.needs(on_topic(queue.tp[0], "write"))
+    return refusal(result.error_code, f"write records to {queue.tp[0]}-{queue.tp[1]}", result.error_message, LeaderRefusedError, needs)

@@ -18,6 +18,7 @@ from chronik._kafka.client.producing.partitioner import choose_partitions
 from chronik._kafka.client.retries import QUICK_PAUSE_S, Backoff, is_retriable
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.reader import Record
+from chronik._kafka.security.rights import Needs
 
 DOUBT_S = 1.0
 """Without a response for so long, the producer asks whether the partition has a new leader."""
@@ -29,8 +30,9 @@ class TopicQueue:
     `refresh_at_s`: when it wants newer metadata. `_unrouted`: deliveries that wait for that. `_busy`: the partitions that may have records.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, needs: Needs | None = None) -> None:
         self.name = name
+        self._needs = needs
         self.used_s = 0.0
         self.refresh_at_s = inf
         self._metadata: TopicMetadata | None = None
@@ -113,7 +115,7 @@ class TopicQueue:
         try:
             if isinstance(found, Exception):
                 raise found
-            check_topic(self.name, found.error_code)
+            check_topic(self.name, found.error_code, self._needs)
         except Exception as error:  # noqa: BLE001 - the deliveries get it
             self._fail_refresh(error, asked_s, outlasts_outage)
             return

@@ -26,6 +26,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.find_coordinator import FindCoordinatorResponse
 from chronik._kafka.protocol._generated.metadata import MetadataResponseTopic
 from chronik._kafka.protocol._generated.share_group_heartbeat import ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse
+from chronik._kafka.security.rights import on_group, on_topic
 
 JOIN, LEAVE = 0, -1
 REFRESH_S = 5.0
@@ -227,7 +228,8 @@ class ShareMembership:
             self._epoch = JOIN
             self._heartbeat(client, topics)
         elif answer.error_code != ErrorCode.GROUP_MAX_SIZE_REACHED:
-            check(answer.error_code, f"heartbeat of group {self._group}", answer.error_message)
+            needs = client.access.needs(on_group(self._group, "read"), *(on_topic(name, "read") for name in topics))
+            check(answer.error_code, f"heartbeat of group {self._group}", answer.error_message, needs)
             self._epoch = max(answer.member_epoch, JOIN)
             self._coordinator = coordinator
 

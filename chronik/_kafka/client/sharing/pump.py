@@ -373,8 +373,6 @@ class SharePump:
 def _remedy(error: Exception) -> str:
     """Return advice about what an operator may have deleted."""
     code = error.code if isinstance(error, RefusedError) else None
-    if code in (ErrorCode.TOPIC_AUTHORIZATION_FAILED, ErrorCode.GROUP_AUTHORIZATION_FAILED):
-        return ". `chronik acl add` grants rights"
     if code == ErrorCode.SASL_AUTHENTICATION_FAILED:
         return ". Check the password, and that `chronik user list` has the user"
     return ""

@@ -13,6 +13,7 @@ from chronik._kafka.protocol._generated import share_acknowledge, share_fetch
 from chronik._kafka.protocol.primitives import Buffer
 from chronik._kafka.records.batch import HEADER
 from chronik._kafka.records.reader import Record, RecordError, read_batch, split_batches
+from chronik._kafka.security.rights import on_group, on_topic
 from chronik._kafka.sharing import CLOSE, EPOCH_MAX, NO_LEADER_EPOCH, OPEN, PREFETCH, CallRules, Verdict
 
 WAIT_MS = 500
@@ -64,6 +65,8 @@ class ShareSession:
         """The next one should go at this time. It is 0 if there is no head start to wait for."""
         self._asked = 0
         self._group = group
+        self._access = channel.connection.background.access
+        self._needs = self._access.needs(on_group(group, "read"))
         self._member = member
         self._calls = calls
         self._epoch = OPEN
@@ -141,7 +144,7 @@ class ShareSession:
     def receive(self, number: int, response: Any) -> Answer:
         """Call it with each response of the channel."""
         sent = self._sent.pop(number)
-        check(response.error_code, f"share group {self._group}", response.error_message)
+        check(response.error_code, f"share group {self._group}", response.error_message, self._needs)
         results = {(topic.topic_id, one.partition_index): one for topic in response.responses for one in topic.partitions}
         is_fetch = sent.response is share_fetch.ShareFetchResponse
         answer = Answer([], [], [])
@@ -149,7 +152,7 @@ class ShareSession:
             result = results[source.topic_id, source.number]
             code = result.acknowledge_error_code if is_fetch else result.error_code
             message = result.acknowledge_error_message if is_fetch else result.error_message
-            answer.outcomes.append(Outcome(acks, _refusal("acknowledge", source, code, message) if code else None))
+            answer.outcomes.append(Outcome(acks, self._refusal("acknowledge", source, code, message) if code else None))
         if sent.asked:
             self._unpack(results, answer)
             self.is_fetching = False
@@ -168,13 +171,13 @@ class ShareSession:
         for key, result in results.items():
             source = self._sources[key]
             if result.error_code:
-                answer.problems.append(_refusal("fetch", source, result.error_code, result.error_message))
+                answer.problems.append(self._refusal("fetch", source, result.error_code, result.error_message))
             if result.acquired_records:
                 answer.jobs.extend(_jobs(source, result))
 
-
-def _refusal(action: str, source: TopicIdPartition, code: int, message: str | None) -> RefusedError:
-    return LeaderRefusedError(f"{action} records of {source.topic}-{source.number}", code, message)
+    def _refusal(self, action: str, source: TopicIdPartition, code: int, message: str | None) -> RefusedError:
+        needs = self._access.needs(on_topic(source.topic, "read"))
+        return LeaderRefusedError(f"{action} records of {source.topic}-{source.number}", code, message, needs=needs)
 
 
 def _readable_records(batches: Buffer) -> tuple[dict[int, Record], bool, int]:
