@@ -49,12 +49,12 @@ class DeletionPlan(NamedTuple):
         if not self.repeats.jobs:
             return []
         jobs = f"{'' if self.repeats.is_exact else 'up to '}{counted(self.repeats.jobs, 'finished job')}"
-        reads = "starts again" if self.topic is None else f"reads {self.topic} again"
-        also = ", and also runs the dropped jobs" if self.losses.unfinished_jobs else ""
-        only_topic = [] if self.topic is None else ["--topic", self.topic]
-        cancel = shlex.join(["chronik", "jobs", self.group, "cancel", *only_topic])
+        repeats = f"it repeats {jobs}{', and also runs the dropped jobs' if self.losses.unfinished_jobs else ''}"
+        if self.topic is not None:
+            return [f"if a worker of group {self.group} reads {self.topic} again, {repeats}"]
+        cancel = shlex.join(["chronik", "jobs", self.group, "cancel"])
         return [
-            f"if a worker of group {self.group} {reads}, it repeats {jobs}{also}",
+            f"if a worker of group {self.group} starts again, {repeats}",
             f"to get rid of jobs and go on working, keep the group, and run: {cancel}",
         ]
 

@@ -51,7 +51,7 @@ def counts(kafka, command):
 async def test_deletions_count_before_they_ask(shop):
     for command, expected in {
         "group delete bill": [JOBS, LETTERS, f"starts again, {REPEATS}", "run: chronik jobs bill cancel\n"],
-        "group delete bill --topic orders": [JOBS, f"reads orders again, {REPEATS}", "run: chronik jobs bill cancel --topic orders\n"],
+        "group delete bill --topic orders": [JOBS, f"reads orders again, {REPEATS}"],
         "topic delete orders": [JOBS],
         "topic delete orders dlq.bill": [JOBS, LETTERS],
         "topic delete-records orders --all": [JOBS],
@@ -69,7 +69,7 @@ async def test_deletions_count_before_they_ask(shop):
 
 async def test_a_deletion_counts_as_many_repeats_as_the_next_worker_runs(shop):
     ctl(shop, "topic delete-records orders --before-offset 1 --yes")
-    ctl(shop, "jobs bill cancel --delayed --waiting --yes")
+    ctl(shop, "jobs bill cancel --yes")
     ctl(shop, "config set group bill share.auto.offset.reset=latest")
     assert "repeats" not in ctl(shop, "group delete bill", code=Exit.USAGE)
     ctl(shop, "config set group bill share.auto.offset.reset=earliest")

@@ -51,7 +51,7 @@ def serve(monkeypatch, batches):
         return [(place, SimpleNamespace(error_code=0, last_stable_offset=batches[-1][0], records=records, aborted_transactions=None))]
 
     monkeypatch.setattr(reading, "Fetcher", lambda *_: nullcontext(SimpleNamespace(fetch=fetch)))
-    return partial(reading.read_ranges, SimpleNamespace(seconds=600), "t")
+    return lambda ranges, sieve=None: reading.read_ranges(SimpleNamespace(seconds=600), "t", ranges, pytest.fail, sieve)
 
 
 def display_for(view="auto"):
