@@ -23,6 +23,7 @@ from admin_api.console import console_routes
 from admin_api.diagnostics import diagnostic_routes
 from admin_api.gateway import Gateway
 from admin_api.guard import Guard
+from admin_api.identity import identity_headers
 from admin_api.jobs import job_routes
 from admin_api.live import page_routes
 from admin_api.local_token import LocalToken
@@ -59,7 +60,7 @@ def create_app(
 ) -> FastAPI:
     """Create the application of one node. `gateway`: it serves the console and the routes for jobs."""
     app = FastAPI(title="Chronik admin", version=VERSION, docs_url=None, redoc_url=None, redirect_slashes=False, dependencies=[Depends(check_query)])
-    _add_health(app, view)
+    _add_health(app, view, config)
     _add_cluster(app, view)
     app.include_router(state_routes(operations))
     app.include_router(change_routes(operations))
@@ -88,7 +89,7 @@ def create_app(
     return app
 
 
-def _add_health(app: FastAPI, view: ClusterView) -> None:
+def _add_health(app: FastAPI, view: ClusterView, config: AdminConfig) -> None:
     unavailable: dict[int | str, dict[str, Any]] = {503: {"description": "Not healthy or not ready; the body has the reasons."}}
 
     @app.get("/health", tags=["health"], responses={200: {"model": models.HealthReport}, **unavailable})
@@ -102,7 +103,7 @@ def _add_health(app: FastAPI, view: ClusterView) -> None:
     @needs(PROBE)
     async def live() -> Response:
         """Liveness: the process responds."""
-        return answer({"status": "alive"})
+        return answer({"status": "alive"}, headers=identity_headers(view.fingerprint(), config.registry_port))
 
     @app.get("/health/ready", tags=["health"], responses=unavailable)
     @needs(PROBE)

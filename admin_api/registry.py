@@ -18,6 +18,11 @@ from broker.security.caller import Caller
 
 def serve_registry(gateway: Gateway, port: socket.socket, view: ClusterView, config: AdminConfig) -> None:
     """Until the gateway stops."""
+
+    async def fingerprint() -> str:
+        return view.fingerprint()
+
+    gateway.answers["fingerprint"] = fingerprint
     _serve(gateway, "registry", port, view, config)
 
 

@@ -254,6 +254,9 @@ class ClusterView(Protocol):
     def secured(self) -> bool | None:
         """Whether Kafka clients need a login, a certificate or ACLs. None: unknown, because the metadata of this node may be out of date."""
 
+    def fingerprint(self) -> str:
+        """The digest of the cluster's id; "" while the node knows none."""
+
     def node_info(self) -> Json:
         """Id, version, uptime, paths, disk, roles, resource use of this node."""
 

@@ -354,6 +354,8 @@ class AdminConfig:
     kafka_exporter_metrics: bool = key(Kind.BOOL, False, "Also export metrics with the names of kafka_exporter.")
     socket: Path | None = None
     """A worker also listens here, for its supervisor."""
+    node_ports: tuple[int, int] | None = None
+    """In a worker: the admin port and the registry's port of its node."""
     live_tls: TlsConfig | None = None
     """The live feed as a TLS client of the Kafka port: the authorities that it trusts, and its certificate."""
     tls: TlsConfig | None = None

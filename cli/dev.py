@@ -486,7 +486,7 @@ class DevCluster:
             f"  create:   {next_command('topic', 'create', 'greetings', '-b', first.kafka_address)}",
             f"  produce:  echo hello | {next_command('produce', 'greetings', '-b', first.kafka_address)}",
             f"  consume:  {next_command('consume', 'greetings', '--last', '1', '-b', first.kafka_address)}",
-            f"  look:     {next_command('status', '--admin', f'{HOST}:{first.admin_port}')}",
+            f"  look:     {next_command('status', '-b', first.kafka_address)}",
         ]
         print("\n".join(lines), flush=True)
 

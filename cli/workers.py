@@ -110,6 +110,7 @@ def _config_of(config: NodeConfig, number: int, port: int, workers: int) -> Node
             registry_port=0 if number else config.admin.registry_port,
             rest_proxy_port=0 if number else config.admin.rest_proxy_port,
             socket=socket,
+            node_ports=(config.admin_port, config.admin.registry_port),
         ),
         cluster_enabled=True,
         raft_host=raft_host,

@@ -2,7 +2,7 @@
 
 v1 throttle time · v2 same · v3 flexible, client's name and version, features · v4 features whose lowest version is 0 (KAFKA-17011).
 v5 the cluster and the node that the client means to reach (KIP-1242). Our tagged field `any_order` lets responses pass each other,
-and `include_time` asks for the node's clock.
+`include_time` asks for the node's clock, and `include_urls` for its HTTP ports.
 The response header is v0 in every version. The dispatcher responds to an unsupported version in version 0 (KIP-511). Produce is advertised from
 version 0, because librdkafka needs it (KAFKA-18659); its versions 0-2 are refused.
 """
@@ -27,7 +27,7 @@ from chronik._kafka.protocol._generated.api_versions import (
     SupportedFeatureKey,
 )
 from chronik._kafka.protocol.api_table import ApiKey
-from raft.core.cluster_id import shown_id
+from raft.core.cluster_id import fingerprint, shown_id
 
 TELEMETRY_KEYS = (ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY)
 """Advertised only while there is a subscription: each librdkafka client that sees them writes a line to stderr."""
@@ -54,7 +54,7 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
     if request.api_version < 5:  # the key is as new as this version, and kafka-python's `api_versions()` raises for one that it does not know
         hidden.add(ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE)
     lowest_feature = 0 if request.api_version >= 4 else 1  # KAFKA-17011: older clients do not accept a lowest version of 0
-    return ApiVersionsResponse(
+    response = ApiVersionsResponse(
         api_keys=[
             ApiVersion(api_key=key, min_version=low, max_version=high) for key, low, high in services.dispatcher.advertised() if key not in hidden
         ],
@@ -68,6 +68,12 @@ def handle(services: Services, request: Request, body: ApiVersionsRequest) -> Ap
         any_order=body.any_order,
         time_ms=services.broker.wall_time_ms() if body.include_time else -1,
     )
+    if body.include_urls:
+        urls = services.broker.administration.http_urls
+        response.fingerprint = fingerprint(shown_id(services.broker.image.cluster_id))
+        response.admin_url = urls.admin
+        response.registry_url = urls.registry
+    return response
 
 
 def on_error(body: ApiVersionsRequest, code: int, message: str) -> ApiVersionsResponse:

@@ -8,11 +8,31 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 from broker.config import ListenerConfig, NodeConfig
 from broker.metadata.image import BrokerImage
 from broker.metadata.records import AdvertisedListener
-from chronik._base.address import host_of, ip_of, is_loopback, is_wildcard
+from chronik._base.address import host_of, ip_of, is_loopback, is_wildcard, join_address
+
+
+class HttpUrls(NamedTuple):
+    """The HTTP ports of a node, such as "https://:8080"; "" for one that it lacks. Anybody may ask, so a host is named only if it is loopback."""
+
+    admin: str
+    registry: str
+
+
+def own_http_urls(config: NodeConfig) -> HttpUrls:
+    """Return the ports of the node, also for a worker, whose own admin port is seldom reachable from outside."""
+    admin = config.admin
+    admin_port, registry_port = admin.node_ports or (admin.port, admin.registry_port)
+    scheme = "http" if admin.tls is None else "https"
+
+    def url(host: str, port: int) -> str:
+        return f"{scheme}://{join_address(host if is_loopback(host) else '', port)}" if port else ""
+
+    return HttpUrls(url(admin.host, admin_port), url(admin.services_host or admin.host, registry_port))
 
 
 def own_address(config: NodeConfig) -> tuple[str, int]:

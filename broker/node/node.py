@@ -93,7 +93,7 @@ class ClientSide:
             base.leaders,
             member.replicas,
             base.controller,
-            Administration(str(config.data_dir), member.replicas, member.leadership, quorum, health.held),
+            Administration(config, member.replicas, member.leadership, quorum, health.held),
             member.transactions.service,
             member.coordination,
             member.shares,

@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 from broker.coordinator.coordination import Coordination
 from broker.coordinator.transactions.service import TransactionService
+from broker.metadata.advertised import HttpUrls
 from broker.metadata.image import MetadataImage
 from broker.metadata.operations.controller import Controller
 from broker.partition.api import Partitions
@@ -51,6 +52,9 @@ class Administration(Protocol):
 
     @property
     def log_dir(self) -> str: ...
+
+    @property
+    def http_urls(self) -> HttpUrls: ...
 
     def alive(self) -> frozenset[int]:
         """Ids of the reachable brokers, this one included."""

@@ -5,6 +5,7 @@
 3. the application's variables: CHRONIK_URL and CHRONIK_REGISTRY_URL
 4. the local cluster
 
+The commands have further rules, in `commands.py`.
 A login stays with the addresses that it was given for. The functions return settings by their keys, and raise SettingError.
 """
 
@@ -21,8 +22,8 @@ from chronik._values.address import LOCAL_CLUSTER, PORTS
 
 URL = "CHRONIK_URL"
 REGISTRY_URL = "CHRONIK_REGISTRY_URL"
-_OPERATORS_SERVERS = "CHRONIKCTL_BOOTSTRAP_SERVERS"
-_LOGIN_KEYS = {"user", "password", "tls_cert", "client_file"}
+OPERATORS_SERVERS = "CHRONIKCTL_BOOTSTRAP_SERVERS"
+LOGIN_KEYS = {"user", "password", "tls_cert", "client_file"}
 _SCHEMES = {"", "chronik", "chroniks", "plaintext"}
 
 Warn = Callable[[str], None]
@@ -38,36 +39,33 @@ class RegistryRules(NamedTuple):
 
 def for_topics(url: str | None, registry: str | None) -> dict[str, Any]:
     """An application's writes must not follow the context that somebody has chosen with `chronik context use` on the same machine."""
-    is_other_cluster = bool(url and os.environ.get(URL)) and not _is_same(url, os.environ[URL])
+    is_other_cluster = bool(url and os.environ.get(URL)) and not is_same(url, os.environ[URL])
     found = _with_variables(url, registry, registry_gets_login=bool(registry) or not is_other_cluster)
     return found | {"takes_tokens": _are_tokens_for(found["servers"])}
 
 
-def for_tools(flags: Mapping[str, Any], warn: Warn, is_on_node: bool = False) -> dict[str, Any]:
-    """For SQL and the commands. `flags`: as for `with_context`, completed from CHRONIKCTL_*. In a node's container, that node is meant."""
+def for_tools(flags: Mapping[str, Any], warn: Warn) -> dict[str, Any]:
+    """For SQL in a program. `flags`: as for `with_context`, completed from CHRONIKCTL_*."""
     found = with_context(flags, warn)
     has_variables = os.environ.get(URL) or os.environ.get(REGISTRY_URL)
-    if not has_variables or "context" not in flags or is_on_node:
+    if not has_variables:
         return found
-    needed = next((key for key in ("servers", "registry") if key in flags), "admin")
-    if needed in found:
-        _warn_of_context(flags, found, warn)
+    if "servers" in found:
+        warn_of_context(flags, found, warn)
         return found
-    if needed == "admin":
-        _warn_of_local_cluster("it has no admin address", warn)
+    has_stray_token = has_token() and "login_method=" not in os.environ.get(URL, "")
+    if found.keys() & LOGIN_KEYS or has_stray_token:
+        _warn_of_local_cluster(warn)
         return found
-    operators_servers = os.environ.get(_OPERATORS_SERVERS)  # commands for the registry have no flag that would bring it
-    if operators_servers and not _is_same(operators_servers, os.environ.get(URL) or LOCAL_CLUSTER):
-        _warn_of_local_cluster(f"{_OPERATORS_SERVERS} names another one", warn)
-        return found
-    has_stray_token = _has_token() and not operators_servers and "login_method=" not in os.environ.get(URL, "")
-    if found.keys() & _LOGIN_KEYS or has_stray_token:
-        _warn_of_local_cluster("a login is given that may belong to another cluster", warn)
-        return found
+    return of_application(found)
+
+
+def of_application(found: dict[str, Any], url: str | None = None) -> dict[str, Any]:
+    """Add the application's variables to settings that name no brokers. `url` stands in for CHRONIK_URL."""
     registry = found.get("registry")
     is_own_registry = registry in (None, os.environ.get(REGISTRY_URL))
     try:
-        return found | _with_variables(None, registry, registry_gets_login=is_own_registry or not os.environ.get(URL))
+        return found | _with_variables(url, registry, registry_gets_login=is_own_registry or not os.environ.get(URL))
     except SettingError as error:
         raise SettingError(error.template.replace("{servers}", URL), error.cause, **error.facts) from None
 
@@ -84,11 +82,11 @@ def _with_variables(url: str | None, registry: str | None, registry_gets_login: 
     }
 
 
-def _is_same(servers: str | None, others: str) -> bool:
+def is_same(servers: str | None, others: str) -> bool:
     return not known_endpoints(servers).isdisjoint(known_endpoints(others))
 
 
-def _has_token() -> bool:
+def has_token() -> bool:
     from chronik._kafka.client.settings.logins import BEARER_TOKEN, DELEGATION_TOKEN  # too slow for commands that need no broker
 
     return bool(os.environ.get(BEARER_TOKEN) or os.environ.get(DELEGATION_TOKEN))
@@ -96,24 +94,24 @@ def _has_token() -> bool:
 
 def _are_tokens_for(servers: str) -> bool:
     """The tokens in CHRONIKCTL_* belong to the cluster that the operator's settings name, if they name one."""
-    if not _has_token():
+    if not has_token():
         return False
-    flags = {"servers": os.environ.get(_OPERATORS_SERVERS) or None, "context": os.environ.get("CHRONIKCTL_CONTEXT") or None}
+    flags = {"servers": os.environ.get(OPERATORS_SERVERS) or None, "context": os.environ.get("CHRONIKCTL_CONTEXT") or None}
     try:
         named = with_context(flags, lambda _: None).get("servers")
     except SettingError:
         return False
-    return named is None or _is_same(named, servers)
+    return named is None or is_same(named, servers)
 
 
-def _warn_of_context(flags: Mapping[str, Any], found: Mapping[str, Any], warn: Warn) -> None:
+def warn_of_context(flags: Mapping[str, Any], found: Mapping[str, Any], warn: Warn) -> None:
     url = os.environ.get(URL)
     is_from_current_context = "servers" in found and not any(flags.get(key) for key in ("servers", "context", "client_file"))
-    if url and is_from_current_context and not _is_same(found["servers"], url):
+    if url and is_from_current_context and not is_same(found["servers"], url):
         warn(f"using the current context, although {URL} names another cluster; name the context, or leave it with `chronik context use`")
 
 
-def _warn_of_local_cluster(reason: str, warn: Warn) -> None:
+def _warn_of_local_cluster(warn: Warn) -> None:
     url = os.environ.get(URL)
-    if url and not _is_same(url, LOCAL_CLUSTER):
-        warn(f"using the local cluster and not {URL}, because {reason}; name the address, or use a context")
+    if url and not is_same(url, LOCAL_CLUSTER):
+        warn(f"using the local cluster and not {URL}, because the given login may belong to another cluster; name the address, or use a context")

@@ -75,4 +75,5 @@ def _with_edited_file(config: NodeConfig, given: Mapping[str, object]) -> NodeCo
     }
     settings = load(kept, env, DEFAULT_FILE, config.kafka)
     settings.peers = config.network.peers
-    return node_config(settings)
+    edited = node_config(settings)
+    return replace(edited, admin=replace(edited.admin, node_ports=config.admin.node_ports))

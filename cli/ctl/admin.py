@@ -7,11 +7,11 @@ import socket
 import ssl
 import time
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from http.client import HTTPException
 from typing import Any, NamedTuple
 
 from admin_api import local_token
@@ -20,10 +20,12 @@ from chronik._kafka.client.connection.race import HEAD_START_S, AllFailedError, 
 from chronik._kafka.client.settings.addresses import http_addresses, path_of
 from chronik._values.secret import read_token
 from cli.ctl.exits import CommandError, Exit, explained, reading, usage
+from cli.ctl.identity import Place, connection_to, read_identity
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
 """Exit codes by HTTP status. All other errors are FAILED."""
 LIVE = "/health/live"
+NAME_IT = "name the address at which you reach it with --admin"
 PATIENCE_S = 2.0
 """After this time without a response, a GET also goes to the next node. That of LIVE does so sooner, because it costs a node nothing."""
 
@@ -54,38 +56,55 @@ class Admin:
 
     With https:// before an address, all nodes are asked with TLS. `access`, the flags for login and TLS, is used only then.
     `note`: of the node in this container (`cli.local_node`). The local token opens only that node, so the others are asked with TLS if it has TLS.
+
+    A function in place of `addresses` finds them at the first request. Each port must then show the cluster that it has found.
     """
 
     def __init__(
-        self, addresses: str, timeout_s: float, token: str | None = None, access: Mapping[str, str | None] = {}, note: Mapping[str, str] = {}
+        self,
+        addresses: str | Callable[[float], Place],
+        timeout_s: float,
+        token: str | None = None,
+        access: Mapping[str, str | None] = {},
+        note: Mapping[str, str] = {},
     ) -> None:
-        with explained():
-            given = http_addresses(addresses, "admin")
-            path = path_of(addresses)
-        self._nodes = [(one.host, one.port) for one in given]
-        self._paths = dict.fromkeys(self._nodes, path)
+        self._find = addresses if callable(addresses) else None
+        self._nodes: list[tuple[str, int]] = []
         self._has_response = False
         self._access = access
         self._note = note
-        self._tls = None
+        self._tls: ssl.SSLContext | None = None
         self._basic = ""
+        self._timeout_s = timeout_s
+        self._token = token
+        if isinstance(addresses, str):
+            self._use(Place(addresses))
+
+    def _use(self, place: Place) -> None:
+        token = self._token
+        with explained():
+            given = http_addresses(place.addresses, "admin")
+            path = path_of(place.addresses)
         if any(one.tls for one in given):
+            from chronik._base.tls import tls_context
             from chronik._kafka.client.settings.cluster import ClusterSettings
             from cli.ctl.access import ask_password
 
-            settings = ClusterSettings.of({**access, "servers": "chroniks://", "sasl_mechanism": None})  # TLS in any case
+            settings = ClusterSettings.of({"servers": "chroniks://", **self._access, "sasl_mechanism": None})
             with explained():
-                self._tls = settings.tls()
+                self._tls = settings.tls() or tls_context()
                 login = None if token else settings.login(ask_password)
             if login is not None and not login.user:  # a bearer token
                 token = login.password
             elif login is not None and not login.delegated:
                 self._basic = "Basic " + b64encode(f"{login.user}:{login.password}".encode(errors="surrogateescape")).decode()
-        self._timeout_s = timeout_s
         with reading("the token"):
             self._token = token and read_token(token)
         if self._token and max(self._token) > "\xff":
             raise usage("the token has a character that HTTP cannot carry, such as a typographic quote; copy it again")
+        self._fingerprint = place.fingerprint
+        self._nodes = [(one.host, one.port) for one in given]
+        self._paths = dict.fromkeys(self._nodes, path)
 
     @property
     def url(self) -> str:
@@ -119,6 +138,19 @@ class Admin:
             return self._only(*self._nodes[0])
         return self.for_node(self._members(node_id)[0])
 
+    def registry(self) -> Place | None:
+        """Return the schema registry of a node that responds. None if the node is older than 0.8.0. Raises CommandError if it has none."""
+        self.ask(LIVE)
+        try:
+            shown = read_identity(*self._nodes[0], self._timeout_s, self._tls, self._paths.get(self._nodes[0], ""))
+        except (OSError, HTTPException) as error:
+            raise CommandError(Exit.UNREACHABLE, f"{self.url} gave no valid response: {error}") from error
+        if not shown.fingerprint:
+            return None
+        if not shown.registry_port:
+            raise usage(f"the node at {self.url} has no schema registry; name one with --registry")
+        return Place(f"{'https' if self._tls else 'http'}://{join_address(self.host, shown.registry_port)}", shown.fingerprint)
+
     def _only(self, host: str, port: int) -> Admin:
         one = copy(self)
         one._nodes = [(host.strip("[]"), port)]
@@ -136,6 +168,8 @@ class Admin:
 
         A node that hangs accepts connections, and does not respond. So no node is waited for long while there are others.
         """
+        if self._find is not None and not self._nodes:
+            self._use(self._find(self._timeout_s))
         needs_live_node = body is not None or not (self._has_response or path == LIVE)
         if needs_live_node and len(self._nodes) > 1:
             self.ask(LIVE)  # moves a node that responds to the front: a change is sent only once
@@ -146,6 +180,8 @@ class Admin:
             node, reply = race(attempts, (OSError, HTTPException, ValueError), head_start_s=HEAD_START_S if path == LIVE else PATIENCE_S)
         except AllFailedError as error:
             why = "; ".join(f"{host}:{port}: {self._reason(failure)}" for (host, port), failure in error.failures)
+            if self._fingerprint:
+                raise CommandError(Exit.UNREACHABLE, f"the admin port that the broker names cannot be used ({why}); {NAME_IT}") from None
             advice = "start the cluster, or name the admin port of a node with --admin"
             raise CommandError(Exit.UNREACHABLE, f"no node can be reached ({why}); {advice}") from None
         self._nodes = sorted(self._nodes, key=lambda other: other != node)  # ask it first from now on
@@ -162,6 +198,10 @@ class Admin:
         try:
             return self._exchange(node, self._timeout_s, path, body)
         except NotConnectedError as error:
+            if self._fingerprint:
+                raise CommandError(
+                    Exit.UNREACHABLE, f"the admin port that the broker names cannot be used ({host}:{port}: {error}); {NAME_IT}"
+                ) from error
             why = f"{host}:{port} cannot be reached: {error}"
             raise CommandError(Exit.UNREACHABLE, f"{why}; start the node, or name the admin port of another one with --admin") from error
         except (OSError, HTTPException, ValueError) as error:
@@ -171,7 +211,7 @@ class Admin:
     def _exchange(self, node: tuple[str, int], timeout_s: float, path: str, body: Mapping[str, Any] | None = None, token_file: str = "") -> Reply:
         """A refusal that names the file of a local token has changed nothing. Then the request is sent once more, with the proof."""
         target = self._paths.get(node, "") + path
-        connection = HTTPSConnection(*node, timeout=timeout_s, context=self._tls) if self._tls else HTTPConnection(*node, timeout=timeout_s)
+        connection = connection_to(*node, timeout_s, self._tls, self._fingerprint)
         try:
             connection.connect()
         except ssl.SSLError as error:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import inspect
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -24,9 +25,12 @@ from cli.output import discard_output
 if TYPE_CHECKING:
     from chronik._cluster.handle import ClusterHandle
     from chronik._cluster.sources import RegistryRules
+    from chronik._formats.registry import RegistryClient
     from chronik._kafka.client.connection.client import Client
     from chronik._kafka.client.connection.login import Access
+    from chronik._sql.kafka_source import HttpRegistry
     from cli.ctl.admin import Admin
+    from cli.ctl.identity import Place
     from cli.ctl.registry import Registry
 
 CLIENT_ID = "kraft-ctl"
@@ -70,7 +74,7 @@ AdminFlag = Annotated[
         "-a",
         envvar="CHRONIKCTL_ADMIN",
         help="Admin addresses of nodes, as host:port,host:port; with TLS, https://host:port. The first one that responds is used.",
-        show_default="127.0.0.1:8080, then 8090 and 8100",
+        show_default="found through the brokers, or 127.0.0.1:8080, then 8090 and 8100",
     ),
 ]
 TokenFlag = Annotated[
@@ -82,7 +86,7 @@ RegistryFlag = Annotated[
         "--registry",
         envvar="CHRONIKCTL_REGISTRY",
         help="Addresses of the schema registry, as host:port or https://host:port, with commas.",
-        show_default="127.0.0.1:8081, then 8091 and 8101",
+        show_default="found through the brokers, or 127.0.0.1:8081, then 8091 and 8101",
     ),
 ]
 UserFlag = Annotated[
@@ -127,8 +131,9 @@ class Session:
         formats: Sequence[str] = FORMATS,
         note: Mapping[str, str] = {},
         registry_rules: RegistryRules | None = None,
+        has_named_brokers: bool = False,
     ) -> None:
-        """`note`: of the node in this container (`cli.local_node`)."""
+        """`note`: of the node in this container (`cli.local_node`). `has_named_brokers`: they lead to the ports that nobody has named."""
         if output_format not in formats:
             raise usage(f"--format is '{output_format}', but must be one of {', '.join(formats)}")
         self.output_format = output_format
@@ -138,8 +143,8 @@ class Session:
         self._token = token
         self._registry = registry
         self._registry_rules = registry_rules
-        self._follows_variable = registry_rules is not None and not registry_rules.is_local
-        """CHRONIK_URL has chosen another cluster than the local one."""
+        self._has_named_brokers = has_named_brokers
+        self._found_admin: Place | None = None
         self._access = access
         self._note = note
         self._client: Admin | None = None
@@ -164,34 +169,83 @@ class Session:
 
     def admin(self, timeout_s: float | None = None) -> Admin:
         """The client of the admin API. With `timeout_s`, another one, which uses this time instead of --timeout."""
+        if timeout_s is not None:
+            return self._new_admin(timeout_s)
+        if self._client is None:
+            self._client = self._new_admin(self.timeout_s)
+        return self._client
+
+    def _new_admin(self, timeout_s: float) -> Admin:
         from cli.ctl.admin import Admin
 
-        if timeout_s is not None:
-            return Admin(self._admin, timeout_s, self._token, self._access, self._note)
-        if self._follows_variable and self._admin is LOCAL_ADMIN:
-            raise usage("this needs the admin API of the cluster in CHRONIK_URL; name it with --admin, or use a context")
-        if self._client is None:
-            self._client = Admin(self._admin, self.timeout_s, self._token, self._access, self._note)
-        return self._client
+        if self._has_named_brokers and self._admin is LOCAL_ADMIN:
+            return Admin(self._find_admin, timeout_s, self._token, {**self._access, "servers": self._servers})
+        return Admin(self._admin, timeout_s, self._token, self._access, self._note)
+
+    def _find_admin(self, timeout_s: float) -> Place:
+        from cli.ctl.finding import find_admin
+
+        if self._found_admin is None:
+            self._found_admin = find_admin(self.settings(), min(timeout_s, self.timeout_s))
+        return self._found_admin
 
     def registry(self) -> Registry:
         """The client of the schema registry, with the login and TLS of Kafka connections."""
         from cli.ctl.registry import Registry
 
+        return Registry(self._registry_client())
+
+    def registry_for_queries(self) -> HttpRegistry | None:
+        """Return the schema registry. If none is found, only the local cluster has a default, and others get None: most topics need none."""
+        from chronik._sql.connecting import registry_of
+        from chronik._sql.kafka_source import HttpRegistry
+        from cli.ctl.advice import ADVICE
+
+        try:
+            client = self._registry_client()
+        except CommandError:
+            return registry_of(self.cluster(), ADVICE)
+        return HttpRegistry(client, is_guessed=self._registry is None, advice=ADVICE)
+
+    def _registry_client(self) -> RegistryClient:
+        from cli.ctl.finding import FoundRegistry, find_registry
+
+        cluster = self.cluster()
+        place = None
+        if self._registry is None and self._has_named_brokers:
+            place = find_registry(self.settings(), self.timeout_s)
+        elif self._registry is None and self._admin is not LOCAL_ADMIN:
+            place = self.admin().registry()
         with explained():
-            client = self.cluster().registry()
+            client = cluster.registry() if place is None else FoundRegistry(place, self.timeout_s, cluster.access)
         if client is None:
-            raise usage("name the schema registry of this cluster with --registry, or in its context")
-        return Registry(client)
+            raise usage("the brokers name no schema registry; name that of this cluster with --registry, or in its context")
+        return client
 
     def settings(self) -> dict[str, str | None]:
         """The flags for brokers and registry, completed from the context or CHRONIK_URL."""
         return {"servers": self._servers, "registry": self._registry, **self._access}
 
+    @contextmanager
+    def explaining_port(self) -> Iterator[None]:
+        """Name the cause if no broker is reached because the first address is another port of a node."""
+        try:
+            yield
+        except Exception as error:
+            if not self._has_named_brokers:
+                raise
+            from chronik._kafka.client.errors import NoBrokerError
+            from chronik._kafka.client.settings.addresses import addresses_of
+            from cli.ctl.wrong_port import explain_port
+
+            reached_none = isinstance(error, NoBrokerError) or isinstance(error.__cause__, NoBrokerError)
+            cause = explain_port(addresses_of(self._servers, "servers")[0]) if reached_none else None
+            if cause is None:
+                raise
+            raise CommandError(Exit.UNREACHABLE, cause) from error
+
     def confirm(self, question: str, yes: bool) -> None:
         """Ask on a terminal; without one, `yes` (the flag --yes) is needed."""
-        if self._follows_variable:
-            warn("this acts on the cluster in CHRONIK_URL, not on the local one")
         if yes:
             return
         if not sys.stdin.isatty():
@@ -204,6 +258,7 @@ def _parameter(name: str, annotation: Any, default: Any) -> inspect.Parameter:
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
 
 
+_INVOCATION = _parameter("invocation", typer.Context, inspect.Parameter.empty)
 LOCAL = (_parameter("output_format", FormatFlag, "text"),)
 """Flags of commands that contact nobody."""
 _CONTEXT = _parameter("context", ContextFlag, None)
@@ -215,23 +270,26 @@ _ACCESS = (
     _parameter("tls_cert", TlsCertFlag, None),
     _parameter("client_file", ClientFileFlag, None),
 )
-KAFKA = (_parameter("servers", ServersFlag, None), *_ACCESS, *_COMMON)
-"""Flags of commands that speak the Kafka protocol."""
+_SERVERS = _parameter("servers", ServersFlag, None)
+KAFKA = (_SERVERS, *_ACCESS, *_COMMON)
+"""Flags of commands that speak the Kafka protocol. In each set of flags, the first address is the one that the command needs."""
 _ADMIN = (_parameter("admin", AdminFlag, None), _parameter("token", TokenFlag, None))
 _HTTPS = tuple(one for one in _ACCESS if one.name != "sasl_mechanism")
-BOTH = (KAFKA[0], *_ACCESS, *_ADMIN, *_COMMON)
+BOTH = (_SERVERS, *_ACCESS, *_ADMIN, *_COMMON)
 """Flags of commands that speak the Kafka protocol, and show more of Chronik clusters."""
-ADMIN = (*_ADMIN, *_HTTPS, *_COMMON)
+ADMIN = (*_ADMIN, _SERVERS, *_HTTPS, *_COMMON)
 """Flags of commands that use the admin API."""
-ADMIN_ACCESS = (*_ACCESS, *_ADMIN, *_COMMON)
+ADMIN_ACCESS = (*_ADMIN, _SERVERS, *_ACCESS, *_COMMON)
 """Flags of commands that connect to the brokers that the admin API names."""
-REGISTRY = (_parameter("registry", RegistryFlag, None), *_ACCESS, *_COMMON)
+_REGISTRY = _parameter("registry", RegistryFlag, None)
+REGISTRY = (_REGISTRY, _SERVERS, *_ACCESS, *_COMMON)
 """Flags of commands that use the schema registry."""
-RECORDS = (KAFKA[0], *REGISTRY)
+RECORDS = (_SERVERS, _REGISTRY, *_ACCESS, *_COMMON)
 WATCH = _parameter("watch", WatchFlag, False)
 ADMIN_READ = (WATCH, *ADMIN)
 ADMIN_CHANGE = (
     *_ADMIN,
+    _SERVERS,
     *_HTTPS,
     _CONTEXT,
     *LOCAL,
@@ -240,19 +298,23 @@ ADMIN_CHANGE = (
 """Flags of commands that change the cluster over the admin API. A node responds when the change is done."""
 
 
-def session_of(flags: Mapping[str, Any], formats: Sequence[str] = FORMATS, on_warning: Callable[[str], None] = warn) -> Session:
-    """From the common flags of a command; None: not given. Raises CommandError."""
-    from chronik._cluster.sources import for_tools
+def session_of(
+    flags: Mapping[str, Any], formats: Sequence[str] = FORMATS, on_warning: Callable[[str], None] = warn, typed: Collection[str] = ()
+) -> Session:
+    """From the common flags of a command; None: not given. `typed`: those on the command line. Raises CommandError."""
+    from chronik._cluster.commands import for_commands, needed_address
     from cli.local_node import completed, read_note
 
     note = read_note() if "context" in flags else {}
     with explained():
-        given = for_tools(flags, on_warning, is_on_node=bool(note))
+        given = for_commands(flags, typed, on_warning, is_on_node=bool(note))
+    is_for_admin_port = needed_address(flags) == "admin" and "admin" in given
+    has_named_brokers = "servers" in given and not is_for_admin_port
     if "admin" in given:
         note = {}
     given = completed(given, note)
     access = {parameter.name: given.pop(parameter.name) for parameter in _ACCESS if parameter.name in given}
-    return Session(**given, access=access, formats=formats, note=note)
+    return Session(**given, access=access, formats=formats, note=note, has_named_brokers=has_named_brokers)
 
 
 def command(
@@ -263,17 +325,23 @@ def command(
     def add(function: Callable[..., Answer | None]) -> Callable[..., Answer | None]:
         _, *own = inspect.signature(function, eval_str=True).parameters.values()  # without the session
 
-        def run(**values: Any) -> None:
+        def run(invocation: typer.Context, **values: Any) -> None:
             flags = {parameter.name: values.pop(parameter.name) for parameter in common}
             flags["output_format"] = bare(flags["output_format"]).lower()
             watch = flags.pop("watch", False)
+            typed = {name for name in flags if _is_typed(invocation, name)}
+
+            def answer() -> Answer | None:
+                session = session_of(flags, formats, typed=typed)
+                with session.explaining_port():
+                    return function(session, **values)
 
             def once() -> int:
-                return execute(lambda: function(session_of(flags, formats), **values), flags["output_format"])
+                return execute(answer, flags["output_format"])
 
             raise typer.Exit(repeat(once) if watch else once())
 
-        parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own, *common)]
+        parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (_INVOCATION, *own, *common)]
         if any(parameter.name == "command_config" for parameter in own):
             parameters = [one.replace(annotation=ClusterFileFlag) if one.name == "client_file" else one for one in parameters]
         run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
@@ -283,6 +351,11 @@ def command(
         return function
 
     return add
+
+
+def _is_typed(invocation: typer.Context, name: str) -> bool:
+    source = invocation.get_parameter_source(name)
+    return source is not None and source.name == "COMMANDLINE"
 
 
 def repeat(once: Callable[[], int]) -> int:

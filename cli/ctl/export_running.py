@@ -14,7 +14,7 @@ from chronik._kafka.client.administration import groups, topics
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.retries import Backoff
-from chronik._sql.connecting import PATIENCE_TIMEOUTS, registry_of
+from chronik._sql.connecting import PATIENCE_TIMEOUTS
 from chronik._sql.errors import GapError, SqlError
 from chronik._sql.export import layout
 from chronik._sql.export.delta import Lake, StorageError
@@ -57,7 +57,7 @@ class Plan(NamedTuple):
 def run(session: Session, plan: Plan) -> Answer:
     cluster = session.cluster()
     with cluster.client() as client:
-        registry = registry_of(cluster, ADVICE)
+        registry = session.registry_for_queries()
         source = KafkaSource(client, _NeededRegistry(registry) if plan.uses_registry else None, ADVICE)
         try:
             runner = _Runner(client, Link(source, PATIENCE_TIMEOUTS * session.timeout_s), plan)

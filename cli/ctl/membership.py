@@ -75,7 +75,6 @@ def add_voter(
 
     Start the node with an empty data directory, its own node_id, and seed_nodes. This waits for it for --timeout seconds.
     """
-    session.admin()  # raises if the flags name no admin port of the cluster
     admin = session.admin(max(session.timeout_s, REQUEST_TIMEOUT_S))
     end = time.monotonic() + session.timeout_s
     if address and ":" not in address:

@@ -1,4 +1,4 @@
-"""State of single nodes: Raft, snapshots, memory, disk, connections, log levels. The first node of --admin that responds is meant."""
+"""State of single nodes: Raft, snapshots, memory, disk, connections, log levels. The first named node that responds is meant."""
 
 from __future__ import annotations
 

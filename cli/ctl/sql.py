@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 FORMATS = ("text", "csv", "json")
 _FormatFlag = Annotated[str, typer.Option("--format", envvar="CHRONIKCTL_FORMAT", help="Output format: text, csv, or json with one object a line.")]
-TYPE_HELP = "The type of a field, such as amount=decimal(18,2) or created=timestamptz; may be repeated."
+TYPE_HELP = "The type of a field, such as 'amount=decimal(18,2)' or created=timestamptz; may be repeated."
 _CSV_HELP = (
     "With --into: what a CSV file does not say. "
     "The names are decimal, text, missing, null, encoding, delimiter, quote, escape, short_rows, skip, footer and names."
@@ -56,7 +56,7 @@ def sql(
     missing = _extras.missing("sql", "SQL")
     if missing is not None:
         raise CommandError(Exit.FAILED, missing)
-    from chronik._sql.connecting import PATIENCE_TIMEOUTS, registry_of
+    from chronik._sql.connecting import PATIENCE_TIMEOUTS
     from chronik._sql.engine import Engine
     from chronik._sql.kafka_source import KafkaSource
     from cli.ctl.advice import ADVICE
@@ -66,8 +66,7 @@ def sql(
     window = _window(since, last, sample, types)
     cluster = session.cluster()
     with cluster.client() as client:
-        registry = registry_of(cluster, ADVICE)
-        source = KafkaSource(client, registry, ADVICE)
+        source = KafkaSource(client, session.registry_for_queries(), ADVICE)
         engine = Engine(source, window, _memory_settings(), patience_s=PATIENCE_TIMEOUTS * session.timeout_s)
         try:
             if into is not None:

@@ -12,6 +12,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from admin_api.identity import PROBE, identity_headers
 from gateway.node import Caller, Node, Refused
 from gateway.registry.codec import Codec
 from gateway.registry.errors import Code, RegistryError
@@ -47,6 +48,12 @@ def create_app(node: Node, store: Store | None = None) -> ASGIApp:
     app.state.node, app.state.store = node, store or store_of(node)
     for routes in (subjects.routes, schemas.routes, settings.routes):
         app.include_router(routes)
+
+    @app.get(PROBE)
+    def live() -> JSONResponse:
+        """Show the cluster, to anybody."""
+        return _Answer({"status": "alive"}, headers=identity_headers(node.ask("fingerprint")))
+
     for kind in (RegistryError, Refused, HTTPException, RequestValidationError, ClientDisconnect, RecursionError, Exception):
         app.add_exception_handler(kind, _answer_error)
 

@@ -9,6 +9,7 @@ outboxes, mirrors and exports have stored that text.
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from hashlib import sha256
 
 _PREFIX = "Chronik-"
 _MARK = urlsafe_b64decode(_PREFIX)
@@ -26,6 +27,11 @@ def shown_id(stored: str) -> str:
     if not stored.startswith(_MARK.hex()):
         return stored
     return urlsafe_b64encode(bytes.fromhex(stored)).decode().rstrip("=")
+
+
+def fingerprint(shown: str) -> str:
+    """Return a digest of the id for clients that have not logged in, or "" before there is an id. It tells clusters apart, and is no secret."""
+    return sha256(shown.encode()).hexdigest()[:32] if shown else ""
 
 
 def id_from_text(text: str) -> bytes:

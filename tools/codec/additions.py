@@ -180,6 +180,13 @@ def _any_order_and_time(request: StructSchema, response: StructSchema) -> Roots:
     return request, replace(response, fields=(*response.fields, any_order, _own(_field("time_ms", "int64", 3, default=-1), 1)))
 
 
+def _own_greeting(request: StructSchema, response: StructSchema) -> Roots:
+    request, response = _any_order_and_time(request, response)
+    urls = _own(_field("admin_url", "string", 3), 3), _own(_field("registry_url", "string", 3), 4)
+    request = _after(request, "include_time", _own(_field("include_urls", "bool", 3), 2))
+    return request, _after(response, "time_ms", _own(_field("fingerprint", "string", 3), 2), *urls)
+
+
 def _held_bytes(request: StructSchema, response: StructSchema) -> Roots:
     request = _after(request, "include_documentation", _own(_field("include_held", "bool", 4)))
     return request, _after(response, "results.configs", _own(_field("held_bytes", "int64", 4)), _own(_field("held_for", "string", 4, array=True), 1))
@@ -191,7 +198,7 @@ def _intact_offsets(request: StructSchema, response: StructSchema) -> Roots:
 
 
 _OWN_FIELDS = {
-    "ApiVersionsRequest": _any_order_and_time,
+    "ApiVersionsRequest": _own_greeting,
     "CreateTopicsRequest": _safe_replicas,
     "AlterShareGroupOffsetsRequest": _job_changes,
     "DescribeConfigsRequest": _held_bytes,

@@ -5,6 +5,8 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterator, Mapping
 
+from broker.config import NodeConfig
+from broker.metadata.advertised import own_http_urls
 from broker.metadata.planning.reconciler import TransferLeader
 from broker.node.administration.quorum import Quorum
 from broker.replicas.group_views import alive_nodes
@@ -18,11 +20,14 @@ from wal.entry import META_GROUP, GroupId
 class Administration:
     """Implements `broker.serving.broker.Administration`. Loop thread only."""
 
-    __slots__ = ("_leadership", "_quorum", "_replicas", "held", "log_dir")
+    __slots__ = ("_leadership", "_quorum", "_replicas", "held", "http_urls", "log_dir")
 
-    def __init__(self, log_dir: str, replicas: Replicas, leadership: Leadership, quorum: Quorum, held: Callable[[], Mapping[str, Held]]) -> None:
+    def __init__(
+        self, config: NodeConfig, replicas: Replicas, leadership: Leadership, quorum: Quorum, held: Callable[[], Mapping[str, Held]]
+    ) -> None:
         self.held = held
-        self.log_dir = log_dir
+        self.http_urls = own_http_urls(config)
+        self.log_dir = str(config.data_dir)
         self._replicas = replicas
         self._leadership = leadership
         self._quorum = quorum

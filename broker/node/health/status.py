@@ -30,7 +30,7 @@ from broker.node.parts.progress import Progress
 from broker.settings.live import required_mechanisms, security_protocol
 from broker.version import KAFKA_PROTOCOL, RAFT_PROTOCOL, VERSION, how_to_run_compiled, revision, running
 from chronik._base.address import join_address
-from raft.core.cluster_id import shown_id
+from raft.core.cluster_id import fingerprint, shown_id
 from raft.core.core import Role
 from raft.core.replica_id import node_of
 from raft.group import RaftGroup
@@ -197,6 +197,9 @@ class NodeView:
         if self.access.is_closed() or restricts_clients(base.config, base.settings, base.image()):
             return True
         return False if self._progress.stage == "ready" else None
+
+    def fingerprint(self) -> str:
+        return fingerprint(shown_id(self._base.image().cluster_id))
 
     def node_info(self) -> Json:
         base, config, member = self._base, self._base.config, self._progress.member

@@ -28,6 +28,14 @@ from tests.support.delta_reader import read_rows
 from tests.support.examples import some
 
 CTL = [sys.executable, "-P", str(Path(chronik.__file__).with_name("ctl.py"))]
+FINDS_NO_REGISTRY = """
+from chronik._startup import prepare
+prepare()
+from cli.ctl import app, finding
+finding.find_registry = lambda *_: None
+app.main()
+"""
+"""The commands as they behave with brokers that name no registry. A test cluster always names its own."""
 GUIDE = Path(__file__).parents[3] / "docs/guides/export.md"
 
 
@@ -300,9 +308,10 @@ def test_a_missing_registry_writes_no_row_and_a_refused_group_only_warns(node):
         done = target.export(node, has_registry=False)
     assert (done.returncode, "does not show it" in done.stderr) == (0, True), done.stderr
     node.produce("framed", {"n": 1}, schema=Schema.avro({"type": "record", "name": "R", "fields": [{"name": "n", "type": "int"}]}))
-    refused = target.export(node, has_registry=False)
+    arguments = target.command(node, has_registry=False)[len(CTL) :]
+    refused = subprocess.run([sys.executable, "-c", FINDS_NO_REGISTRY, *arguments], capture_output=True, text=True, check=False)
     assert (refused.returncode, "--registry" in refused.stderr, len(target.by_polars())) == (2, True, 1)
-    assert target.export(node).returncode == 0
+    assert target.export(node, has_registry=False).returncode == 0
     assert sorted(row["n"] for row in target.by_polars()) == [0, 1]
 
 

@@ -49,6 +49,9 @@ class FakeView:
     def secured(self):
         return self.restricted
 
+    def fingerprint(self):
+        return "f1"
+
     def node_info(self):
         raise RuntimeError("secret detail")
 

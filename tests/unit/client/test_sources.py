@@ -10,7 +10,7 @@ from chronik._cluster import redirection
 from chronik._sql.connecting import connect
 from chronik._sql.errors import SqlError
 from chronik._topics import link
-from cli.ctl.command import ADMIN, RECORDS, REGISTRY, CommandError, session_of
+from cli.ctl.command import RECORDS, REGISTRY, session_of
 
 APP = {"CHRONIK_URL": "chronik://shop:secret@app", "CHRONIK_REGISTRY_URL": "http://app-registry"}
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -104,10 +104,15 @@ def test_tools_keep_their_context_and_warn_if_the_variable_differs(current_conte
     assert sql() == Used("ops", "of root")
 
 
-def test_a_login_without_an_address_does_not_go_to_the_variable(export):
+def test_a_login_without_an_address_does_not_lead_sql_to_the_variable(export):
     export(**APP, CHRONIKCTL_USER="root", CHRONIKCTL_PASSWORD="of root")
     with pytest.warns(UserWarning, match="using the local cluster and not CHRONIK_URL"):
-        assert sql() == command(user="root") == Used("127.0.0.1", "of root", "127.0.0.1", True)
+        assert sql() == Used("127.0.0.1", "of root", "127.0.0.1", True)
+
+
+def test_the_login_of_a_command_replaces_that_of_the_variable(export):
+    export(CHRONIK_URL="chronik://shop:secret@app?login_method=OAUTHBEARER;other", CHRONIKCTL_PASSWORD="of root")
+    assert command(user="root") == Used("app", "of root")
 
 
 def test_the_login_of_the_variable_goes_only_to_its_registry(export):
@@ -122,14 +127,6 @@ def test_a_topic_takes_no_token_of_another_cluster(export, operators, password):
     export(CHRONIK_URL="chronik://app", CHRONIKCTL_BEARER_TOKEN="token", CHRONIKCTL_BOOTSTRAP_SERVERS=operators)
     assert topic().password == password
     assert topic("chronik://app?login_method=OAUTHBEARER").password == "token"
-
-
-def test_a_command_for_the_admin_port_says_that_it_cannot_use_the_variable(export, capsys):
-    export(**APP)
-    assert session(ADMIN, admin="app").admin().url == "http://app:8080"
-    assert not capsys.readouterr().err
-    assert session(ADMIN).admin().url == "http://127.0.0.1:8080"
-    assert "no admin address" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("url", ["chronik://ann:se/cret@app", "chronics://app"])
@@ -154,16 +151,6 @@ def test_only_the_commands_have_the_client_id_of_kraft_ctl():
     assert session(RECORDS).kafka()._client_id == "kraft-ctl"
 
 
-@pytest.mark.parametrize("variable", ["CHRONIKCTL_BOOTSTRAP_SERVERS", "CHRONIKCTL_BEARER_TOKEN", "CHRONIKCTL_DELEGATION_TOKEN"])
-def test_an_operators_variable_keeps_commands_from_the_applications_registry(export, capsys, variable):
-    export(**APP, **{variable: "ops"})
-    assert session(REGISTRY).settings()["registry"] is None
-    assert "using the local cluster" in capsys.readouterr().err
-
-
-def test_a_command_that_follows_the_variable_says_so_before_a_change_and_asks_no_local_node(export, capsys):
+def test_an_operators_brokers_keep_commands_from_the_applications_registry(export):
     export(**APP)
-    session(RECORDS).confirm("Delete?", yes=True)
-    assert "cluster in CHRONIK_URL" in capsys.readouterr().err
-    with pytest.raises(CommandError, match="--admin"):
-        session(RECORDS).admin()
+    assert session(REGISTRY, servers="ops").settings()["registry"] is None

@@ -15,6 +15,7 @@ from broker.coordinator.transactions.machine import Answer as TransactionAnswer
 from broker.coordinator.transactions.state import Transaction
 from broker.io.tasks import Tasks
 from broker.memory import MemoryBudget
+from broker.metadata.advertised import HttpUrls
 from broker.metadata.image import BrokerImage, MetadataImage, PartitionImage, TopicImage
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.controller import TopicResult
@@ -332,6 +333,7 @@ class FakeAdministration:
 
     def __init__(self, broker: FakeBroker) -> None:
         self.log_dir = "/data"
+        self.http_urls = HttpUrls("http://:8080", "")
         self.running = frozenset({1, 2})
         self.silence_ms = 0
         self.stuck = False

@@ -57,10 +57,11 @@ class Contexts:
         unfinished.replace(self.path)
 
 
-def with_context(flags: Mapping[str, Any], warn: Callable[[str], None]) -> dict[str, Any]:
+def with_context(flags: Mapping[str, Any], warn: Callable[[str], None], needs_address: bool = True) -> dict[str, Any]:
     """The settings that are given, and the others from the context. `flags` has all that the caller can use, with None for those that are not given.
 
     A command with an address of its own does not use the current context: the token must not go to another cluster.
+    `needs_address`: a context without the address that the caller uses is an error.
     """
     given = {name: value for name, value in flags.items() if value is not None}
     name = given.pop("context", None)
@@ -85,7 +86,7 @@ def with_context(flags: Mapping[str, Any], warn: Callable[[str], None]) -> dict[
     found = {key: value for key, value in stored.items() if key in flags and key in FIELDS} | given
     if "tls_ca" in flags and is_url(stored.get("servers", "")):  # its login and TLS also hold for the registry
         found.setdefault("servers", stored["servers"])
-    if needed not in found:  # the default would be another cluster
+    if needs_address and needed not in found:  # the default would be another cluster
         template = "context {name} has no address for this command; run `chronik context set {name} {flag} HOST:PORT`"
         raise SettingError(template, name=name, flag=_FLAGS_OF_CONTEXT_SET[needed])
     return found

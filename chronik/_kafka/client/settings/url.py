@@ -60,6 +60,12 @@ def without_secrets(text: str) -> str:
     return re.sub(r"((?:^|;|://)[^:/;]*:)(?!//)[^;]*@", r"\1**@", text)
 
 
+def without_login(text: str) -> str:
+    """Return a URL with only its addresses and its options for TLS."""
+    text = re.sub(r"(^|;|://)[^/?#;]*@", r"\1", text)
+    return re.sub(r"(?<=[?&])login_method=[^&;]*&?", "", text)
+
+
 def _parts(item: str) -> re.Match[str]:
     parts = _PARTS.fullmatch(item)
     if parts is None or (parts["scheme"] or SCHEME).lower() not in (SCHEME, TLS_SCHEME):

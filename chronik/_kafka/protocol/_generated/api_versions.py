@@ -25,7 +25,7 @@ _S_q = Struct(">q")
 
 
 class ApiVersionsRequest(Message):
-    __slots__ = ("client_software_name", "client_software_version", "cluster_id", "node_id", "any_order", "include_time")
+    __slots__ = ("client_software_name", "client_software_version", "cluster_id", "node_id", "any_order", "include_time", "include_urls")
 
     api_key = 18
     min_version = 0
@@ -38,6 +38,7 @@ class ApiVersionsRequest(Message):
     node_id: int
     any_order: bool
     include_time: bool
+    include_urls: bool
 
     def __init__(
         self,
@@ -48,6 +49,7 @@ class ApiVersionsRequest(Message):
         node_id: int = -1,
         any_order: bool = False,
         include_time: bool = False,
+        include_urls: bool = False,
     ) -> None:
         self.client_software_name = client_software_name
         self.client_software_version = client_software_version
@@ -55,6 +57,7 @@ class ApiVersionsRequest(Message):
         self.node_id = node_id
         self.any_order = any_order
         self.include_time = include_time
+        self.include_urls = include_urls
 
 
 class ApiVersion(Structure):
@@ -115,7 +118,7 @@ class FinalizedFeatureKey(Structure):
 
 
 class ApiVersionsResponse(Message):
-    __slots__ = ("error_code", "api_keys", "throttle_time_ms", "supported_features", "finalized_features_epoch", "finalized_features", "zk_migration_ready", "any_order", "time_ms")
+    __slots__ = ("error_code", "api_keys", "throttle_time_ms", "supported_features", "finalized_features_epoch", "finalized_features", "zk_migration_ready", "any_order", "time_ms", "fingerprint", "admin_url", "registry_url")
 
     api_key = 18
     min_version = 0
@@ -131,6 +134,9 @@ class ApiVersionsResponse(Message):
     zk_migration_ready: bool
     any_order: bool
     time_ms: int
+    fingerprint: str
+    admin_url: str
+    registry_url: str
 
     def __init__(
         self,
@@ -144,6 +150,9 @@ class ApiVersionsResponse(Message):
         zk_migration_ready: bool = False,
         any_order: bool = False,
         time_ms: int = -1,
+        fingerprint: str = '',
+        admin_url: str = '',
+        registry_url: str = '',
     ) -> None:
         self.error_code = error_code
         self.api_keys = [] if api_keys is UNSET else api_keys
@@ -154,6 +163,9 @@ class ApiVersionsResponse(Message):
         self.zk_migration_ready = zk_migration_ready
         self.any_order = any_order
         self.time_ms = time_ms
+        self.fingerprint = fingerprint
+        self.admin_url = admin_url
+        self.registry_url = registry_url
 
 
 def _decode_api_versions_request_v0(buffer, position, size):
@@ -164,6 +176,7 @@ def _decode_api_versions_request_v0(buffer, position, size):
     item.node_id = -1
     item.any_order = False
     item.include_time = False
+    item.include_urls = False
     return item, position
 
 
@@ -200,6 +213,7 @@ def _decode_api_versions_request_v3(buffer, position, size):
     position += 1
     any_order = False
     include_time = False
+    include_urls = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -221,6 +235,11 @@ def _decode_api_versions_request_v3(buffer, position, size):
                 position += 1
                 if position != _tag_end:
                     raise bad_tag("ApiVersionsRequest.include_time", position, _tag_end)
+            elif _tag == 10002:
+                include_urls = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsRequest.include_urls", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ApiVersionsRequest)
@@ -230,6 +249,7 @@ def _decode_api_versions_request_v3(buffer, position, size):
     item.node_id = -1
     item.any_order = any_order
     item.include_time = include_time
+    item.include_urls = include_urls
     return item, position
 
 
@@ -248,7 +268,7 @@ def _encode_api_versions_request_v3(out, item):
     else:
         write_uvarint(out, _n)
     out += _raw
-    if item.any_order or item.include_time:
+    if item.any_order or item.include_time or item.include_urls:
         _count = 0
         _section = bytearray()
         if item.any_order:
@@ -261,6 +281,11 @@ def _encode_api_versions_request_v3(out, item):
             _body = bytearray()
             _body += _S_t.pack(item.include_time)
             write_tag(_section, 10001, _body)
+        if item.include_urls:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_urls)
+            write_tag(_section, 10002, _body)
         write_uvarint(out, _count)
         out += _section
     else:
@@ -308,6 +333,7 @@ def _decode_api_versions_request_v5(buffer, position, size):
     position += 5
     any_order = False
     include_time = False
+    include_urls = False
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -329,6 +355,11 @@ def _decode_api_versions_request_v5(buffer, position, size):
                 position += 1
                 if position != _tag_end:
                     raise bad_tag("ApiVersionsRequest.include_time", position, _tag_end)
+            elif _tag == 10002:
+                include_urls = _S_t.unpack_from(buffer, position)[0]
+                position += 1
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsRequest.include_urls", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ApiVersionsRequest)
@@ -338,6 +369,7 @@ def _decode_api_versions_request_v5(buffer, position, size):
     item.node_id = node_id
     item.any_order = any_order
     item.include_time = include_time
+    item.include_urls = include_urls
     return item, position
 
 
@@ -369,7 +401,7 @@ def _encode_api_versions_request_v5(out, item):
         write_uvarint(out, _n)
     out += _raw
     out += _S_i.pack(item.node_id)
-    if item.any_order or item.include_time:
+    if item.any_order or item.include_time or item.include_urls:
         _count = 0
         _section = bytearray()
         if item.any_order:
@@ -382,6 +414,11 @@ def _encode_api_versions_request_v5(out, item):
             _body = bytearray()
             _body += _S_t.pack(item.include_time)
             write_tag(_section, 10001, _body)
+        if item.include_urls:
+            _count += 1
+            _body = bytearray()
+            _body += _S_t.pack(item.include_urls)
+            write_tag(_section, 10002, _body)
         write_uvarint(out, _count)
         out += _section
     else:
@@ -440,6 +477,9 @@ def _decode_api_versions_response_v0(buffer, position, size):
     item.zk_migration_ready = False
     item.any_order = False
     item.time_ms = -1
+    item.fingerprint = ''
+    item.admin_url = ''
+    item.registry_url = ''
     return item, position
 
 
@@ -477,6 +517,9 @@ def _decode_api_versions_response_v1(buffer, position, size):
     item.zk_migration_ready = False
     item.any_order = False
     item.time_ms = -1
+    item.fingerprint = ''
+    item.admin_url = ''
+    item.registry_url = ''
     return item, position
 
 
@@ -581,6 +624,9 @@ def _decode_api_versions_response_v3(buffer, position, size):
     zk_migration_ready = False
     any_order = False
     time_ms = -1
+    fingerprint = ''
+    admin_url = ''
+    registry_url = ''
     if _tags:
         if _tags > 127:
             _tags, position = read_uvarint(buffer, position - 1)
@@ -640,6 +686,51 @@ def _decode_api_versions_response_v3(buffer, position, size):
                 position += 8
                 if position != _tag_end:
                     raise bad_tag("ApiVersionsResponse.time_ms", position, _tag_end)
+            elif _tag == 10002:
+                _n = buffer[position]
+                position += 1
+                if _n > 127:
+                    _n, position = read_string_length(buffer, position - 1)
+                if _n:
+                    _end = position + _n - 1
+                    if _end > size:
+                        raise truncated("ApiVersionsResponse.fingerprint", position, _n - 1, size - position)
+                    fingerprint = buffer[position:_end].decode()
+                    position = _end
+                else:
+                    raise bad_length("ApiVersionsResponse.fingerprint", position, -1)
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsResponse.fingerprint", position, _tag_end)
+            elif _tag == 10003:
+                _n = buffer[position]
+                position += 1
+                if _n > 127:
+                    _n, position = read_string_length(buffer, position - 1)
+                if _n:
+                    _end = position + _n - 1
+                    if _end > size:
+                        raise truncated("ApiVersionsResponse.admin_url", position, _n - 1, size - position)
+                    admin_url = buffer[position:_end].decode()
+                    position = _end
+                else:
+                    raise bad_length("ApiVersionsResponse.admin_url", position, -1)
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsResponse.admin_url", position, _tag_end)
+            elif _tag == 10004:
+                _n = buffer[position]
+                position += 1
+                if _n > 127:
+                    _n, position = read_string_length(buffer, position - 1)
+                if _n:
+                    _end = position + _n - 1
+                    if _end > size:
+                        raise truncated("ApiVersionsResponse.registry_url", position, _n - 1, size - position)
+                    registry_url = buffer[position:_end].decode()
+                    position = _end
+                else:
+                    raise bad_length("ApiVersionsResponse.registry_url", position, -1)
+                if position != _tag_end:
+                    raise bad_tag("ApiVersionsResponse.registry_url", position, _tag_end)
             else:
                 position = _tag_end
     item = _new(ApiVersionsResponse)
@@ -652,6 +743,9 @@ def _decode_api_versions_response_v3(buffer, position, size):
     item.zk_migration_ready = zk_migration_ready
     item.any_order = any_order
     item.time_ms = time_ms
+    item.fingerprint = fingerprint
+    item.admin_url = admin_url
+    item.registry_url = registry_url
     return item, position
 
 
@@ -695,7 +789,7 @@ def _encode_api_versions_response_v3(out, item):
     if _items:
         _encode_api_version_list_v3(out, _items)
     out += _S_i.pack(item.throttle_time_ms)
-    if item.supported_features or item.finalized_features_epoch != -1 or item.finalized_features or item.zk_migration_ready or item.any_order or item.time_ms != -1:
+    if item.supported_features or item.finalized_features_epoch != -1 or item.finalized_features or item.zk_migration_ready or item.any_order or item.time_ms != -1 or item.fingerprint != '' or item.admin_url != '' or item.registry_url != '':
         _count = 0
         _section = bytearray()
         if item.supported_features:
@@ -742,6 +836,39 @@ def _encode_api_versions_response_v3(out, item):
             _body = bytearray()
             _body += _S_q.pack(item.time_ms)
             write_tag(_section, 10001, _body)
+        if item.fingerprint != '':
+            _count += 1
+            _body = bytearray()
+            _raw = item.fingerprint.encode()
+            _n = len(_raw) + 1
+            if _n < 128:
+                _body.append(_n)
+            else:
+                write_uvarint(_body, _n)
+            _body += _raw
+            write_tag(_section, 10002, _body)
+        if item.admin_url != '':
+            _count += 1
+            _body = bytearray()
+            _raw = item.admin_url.encode()
+            _n = len(_raw) + 1
+            if _n < 128:
+                _body.append(_n)
+            else:
+                write_uvarint(_body, _n)
+            _body += _raw
+            write_tag(_section, 10003, _body)
+        if item.registry_url != '':
+            _count += 1
+            _body = bytearray()
+            _raw = item.registry_url.encode()
+            _n = len(_raw) + 1
+            if _n < 128:
+                _body.append(_n)
+            else:
+                write_uvarint(_body, _n)
+            _body += _raw
+            write_tag(_section, 10004, _body)
         write_uvarint(out, _count)
         out += _section
     else:

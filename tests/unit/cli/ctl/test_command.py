@@ -78,7 +78,7 @@ def test_the_version_is_printed() -> None:
     [
         ("-b k:1 topic list --internal", "topic list -b k:1 --internal"),
         ("topic --format=json --user topic list", "topic list --format=json --user topic"),
-        ("-b k:1 -a k:2 health", "health -a k:2"),
+        ("-b k:1 -a k:2 health", "health -b k:1 -a k:2"),
         ("-b k:1 health", "health -b k:1"),
         ("--command-config f mirror create m", "mirror create --cluster-config f m"),
         ("produce t -b k:1 -- --user", "produce t -b k:1 -- --user"),

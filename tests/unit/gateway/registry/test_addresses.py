@@ -32,6 +32,7 @@ def test_records_and_schemas_belong_to_one_cluster(tmp_path, monkeypatch):
     monkeypatch.setenv("CHRONIKCTL_CONFIG", str(tmp_path / "contexts"))
     assert with_context({"context": None, "servers": None, "registry": "far:8081"}, print)["servers"] == "far:9092"
     assert with_context({"context": None, "user": None, "registry": "other:8081"}, print) == {"registry": "other:8081"}
+    monkeypatch.setattr("cli.ctl.finding.find_registry", lambda *_: None)
     with pytest.raises(CommandError, match="--registry"):
         session_of({"context": None, "servers": None, "registry": None}).registry()
 
