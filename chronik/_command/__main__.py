@@ -20,7 +20,7 @@ COMPLETION_VARIABLE = "_CHRONIK_COMPLETE"
 
 def main() -> None:
     """Run the command of this process."""
-    flags, words = _split_leading_flags(_with_long_help(sys.argv[1:]))
+    flags, words = _split_leading_flags(_with_long_help(_with_help_flag(sys.argv[1:])))
     command = words[0] if words else ""
     if command in COMPLETION_FLAGS or COMPLETION_VARIABLE in os.environ:
         _run_ctl(words, merged=True)
@@ -39,6 +39,13 @@ def main() -> None:
     else:
         print(_refusal(command, flags), file=sys.stderr)
         sys.exit(USAGE)
+
+
+def _with_help_flag(arguments: list[str]) -> list[str]:
+    """Turn `help topic create` into `topic create --help`."""
+    if arguments[:1] != ["help"]:
+        return arguments
+    return [*(word for word in arguments if word != "help"), "--help"]
 
 
 def _with_long_help(arguments: list[str]) -> list[str]:
@@ -116,6 +123,10 @@ def _refusal(command: str, flags: list[str]) -> str:
     parts = [f"error: there is no command {command!r}" if command else "error: the command is missing"]
     if flags and flags[-1] in catalog.COMMANDS:
         parts.append(f"if {flags[-1]} is the command, write {flags[-2]} after it")
+    elif command in catalog.INNER_COMMANDS:
+        parts.append(f"write `chronik {catalog.INNER_COMMANDS[command]} {command}`")
+    elif command == "stop":
+        parts.append(catalog.HOW_TO_STOP)
     else:
         parts += [f"the most similar is `chronik {name}`" for name in get_close_matches(command, catalog.COMMANDS, 1)]
     return "; ".join([*parts, "`chronik --help` lists all"])

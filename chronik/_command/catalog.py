@@ -100,6 +100,11 @@ SERVER_COMMANDS = ("dev", *SECTIONS["The node on this machine"])
 """All that are in neither list belong to `kraft-ctl`, which shares `config` with the server."""
 SERVER_CONFIG_ACTIONS = ("check", "print")
 CTL_CONFIG_ACTIONS = ("show", "set", "unset")
+INNER_COMMANDS = {"wal-dump": "debug", "wal-verify": "debug", "wal-stats": "debug", "force-membership": "admin"}
+"""Commands that users look for at the top level, with their group."""
+HOW_TO_STOP = (
+    "Ctrl-C or SIGTERM stops `chronik dev`, `chronik start` and `chronik run` cleanly, and an installed node stops with its service or container"
+)
 
 _HEAD = """\
 Usage: chronik [OPTIONS] COMMAND [ARGS]...

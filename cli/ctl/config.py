@@ -81,6 +81,11 @@ def change_settings(
         topics.change_settings(client, kind, name, new, unset, validate_only=True)  # a change that is refused drops nothing
     field = confirm_losses(session, losses, f"Change the settings of {kind} {name}?", yes, always_asks=False)
     topics.change_settings(client, kind, name, new, unset)
+    if kind == "broker":
+        from cli.ctl.setting_advice import warning_for_broker
+
+        for text in filter(None, map(warning_for_broker, new)):
+            warn(text)
     for text in idle_limits_after(client, kind, name, new):
         warn(text)
     return field

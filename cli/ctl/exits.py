@@ -73,6 +73,7 @@ def explain(error: Exception) -> CommandError | None:
         return None  # the client was not used, and is slow to import
     from chronik._kafka.client.errors import DENIED, NOT_FOUND, Cause, ClientError, NetworkError, RefusedError, UnreachableError
     from chronik._kafka.client.settings.errors import SettingError
+    from chronik._kafka.errors import ErrorCode
     from chronik._kafka.records.reader import RecordError
     from cli.ctl.advice import ADVICE, FLAGS
 
@@ -85,5 +86,9 @@ def explain(error: Exception) -> CommandError | None:
         return CommandError(exits.get(error.cause, Exit.USAGE), error.worded(FLAGS))
     if isinstance(error, UnreachableError | NetworkError):
         return CommandError(Exit.UNREACHABLE, error.advised(ADVICE))
+    if isinstance(error, RefusedError) and error.code == ErrorCode.INVALID_CONFIG:
+        from cli.ctl.setting_advice import advice_for
+
+        return CommandError(Exit.FAILED, "; ".join(filter(None, (error.advised(ADVICE), advice_for(error.message or "")))))
     code = error.code if isinstance(error, RefusedError) else None
     return CommandError(Exit.DENIED if code in DENIED else Exit.NOT_FOUND if code in NOT_FOUND else Exit.FAILED, error.advised(ADVICE))

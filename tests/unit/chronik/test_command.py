@@ -97,6 +97,8 @@ def test_the_value_of_a_leading_flag_is_never_the_command(route):
         ("--context", "the command is missing"),
         ("stats", "the most similar is `chronik status`"),
         ("--reload run shop", "write --reload after it"),
+        ("wal-dump", "write `chronik debug wal-dump`"),
+        ("stop", "Ctrl-C or SIGTERM stops"),
         ("gateway", "there is no command 'gateway'"),
     ],
 )
@@ -117,6 +119,9 @@ def test_the_version_flag_prints_only_the_number(route, capsys):
         ("dev --nonsense", "Usage: chronik dev"),
         ("acl add -h", "For example: chronik acl add"),
         ("--context dev lag", "see `chronik context list`"),
+        ("help", "Begin with `chronik dev`"),
+        ("help topic create", "Usage: chronik topic create"),
+        ("sql --help", "'amount=decimal(18,2)'"),
         ("config --help", "\n  check "),
     ],
 )
