@@ -20,6 +20,7 @@ from typing import Any
 
 from setuptools import Extension, find_packages, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.build_py import build_py
 from setuptools.errors import BaseError, CCompilerError
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
@@ -31,6 +32,7 @@ MYPYC = "mypy>=2.4,<2.5"
 BELOW = f"chronik.{PLACE}"
 KOMBU_HOOK = "_chronik_kombu"
 PACKAGE_DATA = {"chronik": ["py.typed"], f"{BELOW}.gateway.console": ["static/*"]}
+MANUAL = Path(__file__).resolve().with_name("docs")
 GROUP = f"{BELOW}.chronik"
 """mypyc's name for the one shared library of all compiled modules. A dotted name makes it importable without a change of `sys.path`."""
 BUILD = Path("build", "wheel")
@@ -181,6 +183,20 @@ RUNS_ONCE = re.compile(rb"^(?=char CPyDef_\w+__top_level__\(|int CPyExec_)", re.
 """The C functions that import a module."""
 
 
+class BuildWithManual(build_py):
+    """Adds the pages of the manual to the console, which links to them as runbooks. An editable installation reads docs/ itself."""
+
+    def run(self) -> None:
+        super().run()
+        if self.editable_mode:
+            return
+        target = Path(self.build_lib, *BELOW.split("."), "gateway", "console", "manual")
+        for page in (*MANUAL.glob("*.md"), *MANUAL.glob("*/*.md")):
+            copy = target / page.relative_to(MANUAL)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(page, copy)
+
+
 class BuildExtensions(build_ext):
     """Compiles several C files at a time, and optimises only where it pays (docs/adr/0045)."""
 
@@ -306,6 +322,6 @@ if __name__ == "__main__":
         package_data=PACKAGE_DATA,
         setup_requires=[] if WANTED == "0" else [MYPYC],
         ext_modules=extensions(),
-        cmdclass={"build_ext": BuildExtensions},
+        cmdclass={"build_ext": BuildExtensions, "build_py": BuildWithManual},
         options={"build": {"build_base": str(BUILD)}},
     )

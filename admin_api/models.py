@@ -95,6 +95,18 @@ class Problem(BaseModel):
     action: str
 
 
+class HealthMessage(BaseModel):
+    """One cause, worded for people. Each problem is among the `reasons` or the `consequences` of exactly one message."""
+
+    code: str
+    severity: str
+    headline: str
+    reasons: list[str]
+    consequences: list[str]
+    actions: list[str]
+    runbook: str
+
+
 class HealthReport(BaseModel):
     status: str
     cluster_size: int
@@ -106,6 +118,7 @@ class HealthReport(BaseModel):
     reasons: list[str] = []
     problems: list[Problem] = []
     notices: list[Problem] = []
+    messages: list[HealthMessage] = []
 
 
 class ErrorReport(BaseModel):

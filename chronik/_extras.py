@@ -39,6 +39,7 @@ EXTRAS: dict[str, dict[str, str]] = {
         "zstandard": "zstandard>=0.22",
         "typer": "typer>=0.16",
         "rich": "rich>=13",
+        "markdown_it": "markdown-it-py>=2.2",
         "fastapi": "fastapi>=0.115.7",
         "uvicorn": "uvicorn>=0.35",
         "h11": "h11>=0.14",

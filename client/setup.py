@@ -49,6 +49,7 @@ def main() -> None:
         packages=full_build["packages"](ROOT),
         package_dir={"chronik": "../chronik", hook: f"../{hook}", full_build["BELOW"]: ".."},
         package_data=full_build["PACKAGE_DATA"],
+        cmdclass={"build_py": full_build["BuildWithManual"]},
     )
 
 

@@ -12,6 +12,7 @@ COPY admin_api admin_api
 COPY supervisor supervisor
 COPY gateway gateway
 COPY cli cli
+COPY docs docs
 # The C compiler is for the performance-critical modules. It does not get into the final image.
 # CHRONIK_COMPILED=auto accepts an image that could not be compiled, and 0 compiles nothing.
 ARG CHRONIK_COMPILED=1

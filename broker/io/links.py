@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("chronik_cluster")
 
 Method = Callable[[int, bytes], Awaitable[bytes]]
+HANGS = "the node does not answer; its process is paused, overloaded or starting"
+NOT_RUNNING = "the node is not running"
+"""Parts of `why_silent`, by which health chooses its advice."""
 
 
 class Transport(Network, Protocol):
@@ -227,7 +230,7 @@ class Links:
 
     async def why_silent(self, address: str) -> str:
         """Like `why_unreachable`, for a node that has answered there before."""
-        return await self._why(address, "the node does not answer; its process is paused, overloaded or starting")
+        return await self._why(address, HANGS)
 
     async def _why(self, address: str, if_open: str) -> str:
         from raft.transport.client import probe
@@ -238,7 +241,7 @@ class Links:
             refusal = self._network.why_refused(address) if self._network is not None else ""
             return f"port {port} is open, but {refusal or if_open}"
         if trouble == "refused":
-            return f"port {port} is closed (ConnectionRefused); the node is not running, or its node_addr has another port"
+            return f"port {port} is closed (ConnectionRefused); {NOT_RUNNING}, or its node_addr has another port"
         if trouble.startswith("gaierror"):
             return f"host name {host} cannot be resolved; correct seed_nodes or the DNS"
         return trouble

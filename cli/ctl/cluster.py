@@ -67,6 +67,20 @@ def problem_lines(found: Mapping[str, Any]) -> list[str]:
     return [f"- {one['reason']}" + (f"\n  {one['action']}" if one.get("action") else "") for one in found["problems"]]
 
 
+def message_lines(found: Mapping[str, Any]) -> list[str]:
+    """Return one paragraph for each cause, in the words of the node. A node before 0.8.0 has only its problems."""
+    if "messages" not in found:
+        return problem_lines(found)
+    lines = []
+    for message in found["messages"]:
+        lines.append(f"- {message['headline']}")
+        lines += [f"  {reason}" for reason in message["reasons"] if reason != message["headline"]]
+        lines += [f"  As a result: {reason}" for reason in message["consequences"]]
+        lines += [f"  Next step: {action}" for action in message["actions"]]
+        lines.append(f"  Runbook: {message['runbook']}")
+    return lines
+
+
 def _notice_lines(found: Mapping[str, Any]) -> list[str]:
     return [f"Notice: {one['reason']}" for one in found.get("notices", ())]
 
@@ -78,7 +92,7 @@ def _code(found: Mapping[str, Any]) -> Exit:
 def health(session: Session, wait: WaitFlag = None) -> Answer:
     """Show health with reasons. Exit code 1 unless the cluster is healthy."""
     found = _wait_for(session, wait, lambda: session.admin().ask("/health").data)
-    return Answer(found, [found["status"], *problem_lines(found), *_notice_lines(found)], _code(found))
+    return Answer(found, [found["status"], *message_lines(found), *_notice_lines(found)], _code(found))
 
 
 def _summary(session: Session) -> dict[str, Any]:
@@ -104,11 +118,13 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
     commit_index = state.data["commit_index"] if state.status == 200 else None
     leader, members = summary["leader"], summary["members"]
     healthy = sum(_member_health(one) == "healthy" for one in members)
+    degraded = sum(_member_health(one) == "degraded" for one in members)
     at_risk = redundancy.at_risk(admin.get("/admin/cluster/partitions"))
     data = {
         "cluster_id": summary["cluster_id"],
         "status": summary["status"],
         "reasons": summary.get("reasons", []),
+        "messages": summary.get("messages", []),
         "leader": leader["node_id"] if leader else None,
         "term": leader["term"] if leader else None,
         "commit_index": commit_index,
@@ -122,10 +138,10 @@ def status(session: Session, wait: WaitFlag = None) -> Answer:
     text = [
         f"Cluster: {summary['cluster_id']}",
         f"Status: {summary['status'].upper()}",
-        *problem_lines(summary),
+        *message_lines(summary),
         *_notice_lines(summary),
         f"Leader: node {leader['node_id']} (term {leader['term']})" if leader else "Leader: none",
-        f"Nodes: {healthy}/{len(members)} healthy",
+        f"Nodes: {healthy}/{len(members)} healthy" + (f", {degraded} degraded but serving" if degraded else ""),
         f"Commit index: {cell(commit_index)}",
         f"Topics: {summary['topics']} with {counted(summary['partitions'], 'partition')}",
     ]

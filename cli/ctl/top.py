@@ -98,7 +98,8 @@ def _frame(admin: Admin, before: Mapping[int, Look], now: Mapping[int, Look]) ->
     groups = sorted(notable, key=lambda one: (one["status"] == "ok", -one["lag_ms"]))
     silent = {node: look.error for node, look in now.items() if look.error}
     head = f"{time.strftime('%H:%M:%S')}  {health['status'].upper()}  {len(now) - len(silent)}/{len(members)} nodes"
-    text = [head, *problem_lines(health)[:PROBLEMS_SHOWN]]
+    headlines = [f"- {message['headline']}" for message in health.get("messages", ())]
+    text = [head, *(headlines or problem_lines(health))[:PROBLEMS_SHOWN]]
     text += [f"no figures of node {one['node_id']}: {silent[one['node_id']]}" for one in members if one["reachable"] and one["node_id"] in silent]
     text += ["", *table([_shown(one) for one in nodes], NODES)]
     if groups:

@@ -16,6 +16,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from admin_api.answers import error
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, ClientError, RefusedError
 from chronik._kafka.records.reader import RecordError
+from gateway.console import runbooks
 from gateway.console.routes import access, backups, brokers, cluster, groups, jobs, losses, producing, records, schedules, schemas, sql, topics
 from gateway.console.sql.running import Queries
 from gateway.node import Node, Refused
@@ -37,6 +38,7 @@ def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
     for module in (cluster, brokers, topics, records, producing, groups, jobs, losses, schedules, schemas, access, backups, sql):
         app.include_router(module.routes, prefix="/console/api")
     app.include_router(jobs.admin_routes, prefix="/admin")
+    app.include_router(runbooks.routes, prefix="/console")
     app.mount("/console", StaticFiles(directory=Path(__file__).with_name("static"), html=True))
     for kind in (*_EXPECTED, HTTPException, RequestValidationError, Exception):
         app.add_exception_handler(kind, _answer_error)

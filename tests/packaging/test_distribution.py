@@ -51,6 +51,7 @@ def test_make_wheels_builds_a_source_distribution_and_a_pure_wheel(tmp_path):
         assert {f"{name}/{file}" for file in ("constraints.txt", "deploy/chronik.toml", "deploy/chronik.service")} <= set(source.getnames())
     with zipfile.ZipFile(tmp_path / f"{name}-py3-none-any.whl") as wheel:
         assert "chronik/_program/gateway/console/static/index.html" in wheel.namelist()
+        assert "chronik/_program/gateway/console/manual/operations/disk-full.md" in wheel.namelist()
         metadata = BytesParser().parsebytes(wheel.read(f"{name}.dist-info/METADATA"))
     assert metadata["Requires-Python"] == f">={PYTHONS[0]}"
 

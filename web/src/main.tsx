@@ -3,6 +3,7 @@ import "./styles/theme.css";
 import "./styles/layout.css";
 import "./styles/controls.css";
 import "./styles/data.css";
+import "./styles/health.css";
 import "./styles/jobs.css";
 import "./styles/sql.css";
 import { render } from "preact";

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import pairwise
 
-from broker.node.health.problems import DEGRADED, MIB, Problem
+from broker.node.health.problems import DEGRADED, DELETE_TOPICS, MIB, Problem
 
 NOT_UPLOADING = frozenset({"remote_failing", "remote_behind", "remote_stuck", "remote_not_owner"})
 SAMPLE_MS = 5_000
@@ -60,7 +60,7 @@ class DiskTrend:
             return []
         left_bytes = self._samples[-1][1]
         text = f"the disk is full in about {_duration(left_bytes / rate)}: {left_bytes // MIB} MiB are left, at {rate / MIB:.2f} MiB/s"
-        action = "slow down what writes to it, delete topics or records, or make the disk larger (docs/operations/disk-full.md)"
+        action = f"slow down what writes to it, {DELETE_TOPICS}, or make the disk larger (docs/operations/disk-full.md)"
         return [Problem("disk_filling", DEGRADED, text, action, node)]
 
     def _alarming_rate(self, length: int) -> float:

@@ -11,7 +11,7 @@ from functools import partial
 from broker.io.recent import RecentMaximum
 from broker.io.tasks import OneAtATime, Spawn
 from broker.node.health.disk_traffic import DiskTraffic, read_counters
-from broker.node.health.problems import DEGRADED, UNHEALTHY, Problem, disk_problem, inode_problem, of_other_disk, slow_disk_problem
+from broker.node.health.problems import DEGRADED, FREE_INODES, UNHEALTHY, Problem, disk_problem, inode_problem, of_other_disk, slow_disk_problem
 from wal import system
 from wal.api import WalStore
 from wal.disks import Disks, Space
@@ -88,7 +88,7 @@ class DiskWatch:
             needed_bytes = max(self._store.space_needed_bytes - space.credit_bytes, 0)
             is_full = self._store.disk_full and space is tightest
             if is_full and space.free_bytes >= needed_bytes and (exhausted := self._without_inodes()):
-                yield Problem("disk_full", UNHEALTHY, f"the disk of {exhausted} has no inodes left: records are refused", "see inodes_short")
+                yield Problem("disk_full", UNHEALTHY, f"the disk of {exhausted} has no inodes left: records are refused", FREE_INODES)
                 continue
             problem = disk_problem(space.path, space.free_bytes, total_bytes, needed_bytes, is_full)
             if problem is not None:

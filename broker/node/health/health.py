@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from broker.config import HealthCheckConfig
+from broker.config import WORKER_STRIDE, HealthCheckConfig
 from broker.io import audit
 from broker.io.cluster_time import UNKNOWN
 from broker.metadata.image import MetadataImage
@@ -17,6 +17,8 @@ from broker.node.health.differences import NOTICE, Differences
 from broker.node.health.disk_forecast import DiskForecast, DiskTrend
 from broker.node.health.disk_watch import DiskWatch
 from broker.node.health.held import held_notices
+from broker.node.health.kinds import FULL
+from broker.node.health.messages import Facts, Message, messages_of
 from broker.node.health.mirrors import mirror_problems
 from broker.node.health.near_limits import cluster_uses, near_limits, node_uses
 from broker.node.health.neighbours import Follower, Neighbours, NodeReport
@@ -38,6 +40,8 @@ from broker.node.health.problems import (
 )
 from broker.node.health.replacement import Replacement
 from broker.node.health.restart_watch import RestartWatch
+from broker.node.health.service import MIN_INSYNC, Placement, Service, placements_of
+from broker.node.health.space import with_use
 from broker.node.health.transaction_watch import TransactionWatch
 from broker.node.health.voters import committed_voters, voters_problem
 from broker.node.parts.base import NodeBase
@@ -45,6 +49,7 @@ from broker.node.parts.local_tasks import LocalTasks, TaskState
 from broker.node.parts.progress import Progress
 from broker.replicas import slow_cpu
 from broker.replicas.group_views import CATCH_UP_ENTRIES, alive_nodes
+from broker.settings import int_setting
 from broker.settings.broker import REPLACE_AFTER
 from broker.shares.retention.held import Held, by_topic
 from broker.version import VERSION
@@ -62,7 +67,7 @@ KEEPS_CLIENTS = ("listener_closed", own_check.CODE)
 QUARANTINED_SHOWN_MAX = 10
 
 _STAGES = {
-    "joining": ("the node has not joined its cluster yet", "wait, or do what the next reasons say"),
+    "joining": ("the node has not joined its cluster yet", "wait, or do what the other reasons say"),
     "catching_up": ("the node is catching up with the cluster's metadata", "wait"),
     "stopping": ("the node is stopping", "start it again"),
 }
@@ -88,6 +93,9 @@ class Health:
         self._transactions = TransactionWatch(base.node_id, base.wall_time_ms, base.settings)
         self._log = ProblemLog(base.node_id)
         self._cached: tuple[MetadataImage, int, list[Problem]] = (MetadataImage(), -1, [])  # see `_partition_problems`
+        self._placed: tuple[object, int, int, Mapping[Placement, int]] = (None, -1, 0, {})  # see `_placements`
+        self._counted_topics: object = None
+        self._free_bytes_at_count = 0
         self._limits: tuple[MetadataImage, list[Problem]] = (MetadataImage(), [])
         self.unfit: frozenset[int] = frozenset()  # brokers that run, but should get no new replicas
         self.restart_watch: RestartWatch | None = None  # in real processes
@@ -102,6 +110,7 @@ class Health:
         self._own_check.run(now_ms)
         if self._progress.member is not None:
             self.neighbours.run(now_ms, self.leader_id())
+            self._note_count(self._progress.member.retention.topics)
             self._transactions.run(now_ms, self._progress.member.transactions.service.unfinished, self._progress.member.replicas.by_id.values())
         if self._progress.stage == "ready":
             problems = self.problems()
@@ -185,6 +194,7 @@ class Health:
             restores=self._own_restores(),
             held=self._own_held(),
             notices=tuple(self._transactions.notices),
+            topic_bytes=self._own_topic_bytes(),
         )
 
     def task_notes(self) -> Mapping[int, str]:
@@ -225,6 +235,65 @@ class Health:
         """All problems; those that keep this node from serving come first."""
         found = self.own_problems() + self._cluster_problems()
         return sorted(found, key=lambda problem: problem.severity != UNHEALTHY)
+
+    def messages(self, problems: Sequence[Problem]) -> list[Message]:
+        """Word the result of `problems` for people."""
+        base, absent = self._base, self.neighbours.absent
+        brokers = frozenset(base.image().brokers)
+        watches_others = self._progress.member is not None and self._progress.stage != "stopping"
+        silent = (brokers - self.alive()).union(absent) if watches_others else frozenset()
+        full = frozenset(one.node_id for one in problems if one.code in FULL and one.node_id is not None)
+        service = Service(self._placements(), brokers, silent, full)
+        silences = {node: absence.why for node, absence in absent.items()}
+        return messages_of(problems, Facts(base.node_id, service, silences, self._silent_voters()))
+
+    def _silent_voters(self) -> frozenset[int]:
+        """Return the voters that do not respond, unless the metadata lacks its leader although enough of them do."""
+        member = self._progress.member
+        if member is None:
+            return frozenset()
+        voters = frozenset(node_of(replica) for replica in member.meta_group.core.membership.voters)
+        silent = voters - self.alive()
+        has_majority = len(voters - silent) > len(voters) // 2
+        return frozenset() if has_majority and self.leader_id() == -1 else silent
+
+    def _placements(self) -> Mapping[Placement, int]:
+        """Computed again only when a topic, a leader, an isr or the default has changed."""
+        image, leaders = self._base.image(), self._base.leaders
+        min_insync = int_setting(self._base.settings, MIN_INSYNC)
+        topics, version, seen_min_insync, found = self._placed
+        if topics is not image.topics or version != leaders.version or seen_min_insync != min_insync:
+            found = placements_of(image, leaders, min_insync)
+            self._placed = (image.topics, leaders.version, min_insync, found)
+        return found
+
+    def _own_topic_bytes(self) -> int | None:
+        member = self._progress.member
+        if member is None:
+            return None
+        topics = member.retention.topics
+        is_counted = bool(topics) or not member.replicas.by_id
+        return sum(logs.size_bytes for logs in topics.values()) if is_counted else None
+
+    def _topic_bytes_on_disk(self) -> int | None:
+        """Return the size of the replicas of all workers of this machine, or None if one has not reported it."""
+        own, reports = self._base.node_id, self.neighbours.reports()
+        siblings = [broker for broker in self._base.image().brokers if broker != own and broker % WORKER_STRIDE == own % WORKER_STRIDE]
+        sizes = [self._own_topic_bytes(), *(reports[broker].report.topic_bytes if broker in reports else None for broker in siblings)]
+        return None if None in sizes else sum(filter(None, sizes))
+
+    def _with_fitting_advice(self, problems: list[Problem]) -> list[Problem]:
+        if not problems:
+            return problems
+        topic_bytes = self._topic_bytes_on_disk()
+        newer_bytes = max(self._free_bytes_at_count - self.disk.free_bytes, 0)
+        return [with_use(problem, topic_bytes, self.disk.total_bytes - self.disk.free_bytes, newer_bytes) for problem in problems]
+
+    def _note_count(self, topics: object) -> None:
+        """Remember the free space at the time when retention has counted the topics."""
+        if topics is not self._counted_topics:
+            self._counted_topics = topics
+            self._free_bytes_at_count = self.disk.free_bytes
 
     def notices(self) -> list[Problem]:
         """What operators should know, although it does not change the status."""
@@ -289,7 +358,7 @@ class Health:
             found += self.restart_watch.problems()
         found += self._trend.problems(node)
         found += trouble_problems(base.troubles, node) + self._forecast.problems(node) + self._own_check.problems()
-        return found + self._certificates.problems(base.time.own_ms()) + self._stall()
+        return self._with_fitting_advice(found) + self._certificates.problems(base.time.own_ms()) + self._stall()
 
     def _meta_damage(self) -> list[Problem]:
         node = self._base.node_id

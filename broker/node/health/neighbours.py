@@ -55,6 +55,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     restores: dict[int, tuple[int, str]] = {}  # only from the leader of `__meta`: see `TopicRestores.standings`
     held: tuple[Held, ...] = ()
     notices: tuple[Problem, ...] = ()
+    topic_bytes: int | None = None  # of its replicas; None while unknown
 
 
 @dataclass(frozen=True, slots=True)

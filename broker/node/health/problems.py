@@ -28,6 +28,9 @@ NEIGHBOUR_BYTES_MIN = 100 * MIB
 """A slow disk needs a second for this much."""
 FULL_SHARE = 0.99
 """A coordinator refuses what does not fit, so its state stays a little below its limit."""
+DELETE_TOPICS = "delete topics or records"
+"""The part of an advice that `space` replaces where topics are small."""
+FREE_INODES = "delete small files or topics on that disk, or make it larger; df -i shows the inodes"
 REPAIR = "start it; if its disk is lost, follow docs/operations/disk-lost.md"
 _STATES = {
     "state machine of groups": (NEW_NAMES_SHARE, "groups"),
@@ -70,7 +73,7 @@ def reserve_bytes(total_bytes: int) -> int:
 def disk_problem(directory: str, free_bytes: int, total_bytes: int, needed_bytes: int, full: bool) -> Problem | None:
     """`needed_bytes`: free space at which a full disk accepts records again."""
     room = f"{free_bytes // MIB} MiB of {total_bytes // MIB} MiB are free in {directory}"
-    action = "delete topics or records, or make the disk larger; the node continues by itself"
+    action = f"{DELETE_TOPICS}, or make the disk larger; the node continues by itself"
     if full:
         text = f"the disk is full: records are refused until {-(-needed_bytes // MIB)} MiB are free"
         if free_bytes < needed_bytes:  # otherwise the figure is older than the failed write
@@ -99,7 +102,7 @@ def inode_problem(directory: str, free: int, total: int) -> Problem | None:
         return None
     effect = "no file can be created, so new segments, partitions and checkpoints fail" if not free else "without any, no file can be created"
     text = f"the disk of {directory} has {free} of its {total} inodes left; {effect}"
-    return Problem("inodes_short", DEGRADED, text, "delete small files or topics on that disk, or make it larger; df -i shows the inodes")
+    return Problem("inodes_short", DEGRADED, text, FREE_INODES)
 
 
 def of_other_disk(problem: Problem, path: str) -> Problem:
@@ -224,7 +227,9 @@ def foreign_problems(reports: Mapping[int, Iterable[Problem]]) -> list[Problem]:
 
 def repair_of(broker: int) -> str:
     """What to do about a broker that does not respond."""
+    return f"{REPAIR}. It is {worker_note(broker)}" if broker >= WORKER_STRIDE else REPAIR
+
+
+def worker_note(broker: int) -> str:
     worker, node = divmod(broker, WORKER_STRIDE)
-    page = "docs/operations/backup-to-files.md"
-    restored = f". It is worker {worker} of node {node}: a restore or a move must include DATA_DIR-worker-{worker} ({page})"
-    return REPAIR + (restored if worker else "")
+    return f"worker {worker} of node {node}: a restore or a move must include DATA_DIR-worker-{worker} (docs/operations/backup-to-files.md)"

@@ -82,6 +82,7 @@ class NodeView:
         if problems:
             body["reasons"] = [problem.reason for problem in problems]
             body["problems"] = [msgspec.structs.asdict(problem) for problem in problems]
+            body["messages"] = [msgspec.structs.asdict(message) for message in self._health.messages(problems)]
         if notices := self._health.notices():
             body["notices"] = [msgspec.structs.asdict(notice) for notice in notices]
         return (503 if status == UNHEALTHY else 200), body

@@ -21,6 +21,7 @@ FOLDER = ROOT / "docs" / "operations"
 PAGES = (
     "README",
     "damaged-or-stuck",
+    "node-down",
     "no-leader",
     "replication-lag",
     "snapshot-transfer",

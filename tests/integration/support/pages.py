@@ -35,7 +35,7 @@ CHANGES = re.compile(
     r"|acl remove|backup restore|config unset|\b(?:cp|mv|rm|tar)\b"
 )
 """Commands that are run once, except with `--dry-run`. All others are repeated until the cluster has the state on the page."""
-BUSY = re.compile(r"^- (?:node \d+: )?(?:the disk is slow: an fsync took|the event loop was blocked for) .*\n(?:  .*\n)?", re.MULTILINE)
+BUSY = re.compile(r"^- (?:Writes can be slow|Clients had to wait in the last minute): .*\n(?:  .*\n)*", re.MULTILINE)
 """Problems that `health` and `status` report because the machine that runs the tests is busy."""
 PATIENCE_S = WAIT_S
 REWRITE_PATIENCE_S = 5.0
@@ -62,6 +62,7 @@ def shape(text: str) -> list[str]:
 def without_busy(text: str) -> str:
     """The output of `health`, `status` or `nodes` without the problems in `BUSY`; healthy, if there was no other."""
     text = re.sub(r"^( *\d+  .*  )degraded$", r"\1healthy", text, flags=re.MULTILINE)  # a row of `nodes` does not say why
+    text = re.sub(r"^(Nodes: .* healthy), \d+ degraded but serving$", r"\1", text, flags=re.MULTILINE)
     left, removed = BUSY.subn("", text)
     if not removed or re.search(r"^- ", left, re.MULTILINE):
         return left

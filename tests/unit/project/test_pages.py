@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from broker.node.health.health import STALL_MS
+from broker.node.health.kinds import KINDS
 from tests.integration.support.pages import without_busy
 
-STALL = f"- node 1: the event loop was blocked for {STALL_MS} ms, 3 s ago; nothing was served meanwhile\n  the log names the cause\n"
-DISK = "- the disk is slow: an fsync took 1200 ms\n  look for other programs that use the disk\n"
+STALL = f"- {KINDS['loop_stalled'].effect}: node 1 stood still\n  node 1: the event loop was blocked\n  Next step: the log names the cause\n"
+DISK = f"- {KINDS['disk_slow'].effect}: the disk of node 1 is slow\n  Next step: look for other programs that use the disk\n"
 FULL = "- node 2: the disk is full: records are refused\n  delete topics\n"
 
 

@@ -1,6 +1,7 @@
 import { useApi } from "../api";
 import { bytes, count, millis, sum } from "../format";
 import { Charts, type History } from "../health/charts";
+import { type Health, Messages } from "../health/messages";
 import { Copyable } from "../ui/copy";
 import { Badge, Card, Meter, Page, Stats, type Tone } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
@@ -24,7 +25,6 @@ export type Task = {
   seconds_left: number | null;
   message: string;
 };
-type Problem = { code: string; severity: string; reason: string; action: string };
 type Service = { service: string; protocol: string; addresses: string[] };
 type Cluster = {
   services: Service[];
@@ -32,7 +32,7 @@ type Cluster = {
   members: Member[];
   topics: number;
   partitions: number;
-  health: { problems?: Problem[]; notices?: Problem[] };
+  health: Health;
   tasks: Task[];
 };
 
@@ -110,16 +110,8 @@ export function Overview() {
       <Load from={cluster}>
         {({ members, health, topics, partitions, tasks, services }) => (
           <>
-            {health.problems?.map((problem) => (
-              <Notice key={problem.reason} tone={TONES[problem.severity] ?? "warn"} title={problem.reason}>
-                Next step: {problem.action}
-              </Notice>
-            )) ?? <Notice tone="good" title="The cluster is healthy" />}
-            {health.notices?.map((notice) => (
-              <Notice key={notice.reason} tone="accent" title={notice.reason}>
-                {notice.code === "retention_held" ? "To free the space" : "Unless the nodes are being changed one by one"}: {notice.action}
-              </Notice>
-            ))}
+            <Messages {...health} />
+            {!health.problems && <Notice tone="good" title="The cluster is healthy" />}
             <TroubledGroups />
             <Stats
               values={{

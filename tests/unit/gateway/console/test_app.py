@@ -11,6 +11,7 @@ from broker.network.stats import NetworkStats
 from broker.node.health.addresses import ClientAddress
 from broker.node.health.history import SAMPLES, History, Levels
 from chronik._kafka.records.reader import Record
+from gateway.console import runbooks
 from gateway.console.app import create_app
 from gateway.console.display import Display
 from gateway.console.routes import access, brokers, cluster, groups, jobs, producing, records, schemas, sql, topics
@@ -108,3 +109,13 @@ def test_the_addresses_of_a_service_are_joined_by_protocol():
         ("REST proxy", "HTTP", ["http://[::1]:8082"]),
         ("REST proxy", "HTTPS", ["https://rest.example/two"]),
     ]
+
+
+@pytest.mark.parametrize("name", ["operations/missing.md", "../README.md", "conf.py", "operations/../../README.md"])
+def test_only_pages_of_the_manual_are_served(name):
+    with pytest.raises(Refused, match="no such page"):
+        runbooks.page(name)
+
+
+def test_a_runbook_shows_neither_comments_nor_markup_of_its_text():
+    assert runbooks.as_html("## It's `full`\n<!-- scene: x -->\n<b>\n") == """<h2 id="its-full">It's <code>full</code></h2>\n<p>&lt;b&gt;</p>\n"""
