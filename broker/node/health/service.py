@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from broker.metadata.image import MetadataImage
@@ -58,6 +58,11 @@ class Service:
     def is_writable(self, one: Placement) -> bool:
         return one.has_leader and self._spare_replicas(one) >= 0
 
+    def _may_take_a_few(self, one: Placement) -> bool:
+        """A full follower takes records until its journal is full, too. So writes go on for a while if the leader has space."""
+        has_leader_with_space = bool(one.replicas - self.silent - self.full)
+        return has_leader_with_space and replace(self, full=frozenset()).is_writable(one)
+
     def _spare_replicas(self, one: Placement) -> int:
         """Return how many more replicas may fail. It is negative if too many have."""
         working = one.replicas - self.silent - self.full
@@ -84,9 +89,11 @@ class Service:
         unwritable = sum(count for one, count in affected.items() if not self.is_writable(one))
         if unreadable == total:
             return "The cluster takes no reads or writes"
+        is_gradual = any(self._may_take_a_few(one) for one in affected if not self.is_writable(one))
+        writes = "few or no further writes" if is_gradual else "no writes"
         if unwritable == total:
-            return "The cluster takes no writes" + (f", and {unreadable} of {total} partitions cannot be read" if unreadable else "")
+            return f"The cluster takes {writes}" + (f", and {unreadable} of {total} partitions cannot be read" if unreadable else "")
         if unreadable:
-            more = f", and {unwritable - unreadable} more cannot be written" if unwritable > unreadable else ""
+            more = f", and {unwritable - unreadable} more take {writes}" if unwritable > unreadable else ""
             return f"{unreadable} of {total} partitions cannot be read or written{more}"
-        return f"{unwritable} of {total} partitions cannot be written" if unwritable else ""
+        return f"{unwritable} of {total} partitions take {writes}" if unwritable else ""

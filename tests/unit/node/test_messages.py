@@ -65,7 +65,7 @@ def test_only_a_node_that_is_not_running_is_to_be_started(why, advice):
 
 @pytest.mark.parametrize(
     ("other", "effect"),
-    [(placed([3]), "1 of 2 partitions cannot be read or written"), (placed(behind=[3], min_insync=3), "1 of 2 partitions cannot be written")],
+    [(placed([3]), "1 of 2 partitions cannot be read or written"), (placed(behind=[3], min_insync=3), "1 of 2 partitions take no writes")],
 )
 def test_a_dead_node_says_which_partitions_it_stops(other, effect):
     assert headlines(DEAD, placed(behind=[3]), other) == [f"{effect}: node 3 does not respond"]
@@ -96,7 +96,7 @@ def test_a_cause_on_another_node_explains_nothing():
     ("full", "headline"),
     [
         ([2], f"{AT_RISK}: the disk of node 2 is full"),
-        ([2, 3], "The cluster takes no writes: the disks of nodes 2, 3 are full"),
+        ([2, 3], "The cluster takes few or no further writes: the disks of nodes 2, 3 are full"),
         ([1, 2, 3], "The cluster takes no writes: all three disks are full"),
     ],
 )
@@ -113,8 +113,8 @@ def test_the_workers_of_a_node_have_one_disk():
 
 def test_a_dead_node_and_a_full_disk_stop_writes_together():
     assert headlines([*DEAD, problem("disk_full", 2)], placed(behind=[3])) == [
-        "The cluster takes no writes: node 3 does not respond",
-        "The cluster takes no writes: the disk of node 2 is full",
+        "The cluster takes few or no further writes: node 3 does not respond",
+        "The cluster takes few or no further writes: the disk of node 2 is full",
     ]
 
 
