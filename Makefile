@@ -127,6 +127,10 @@ web/node_modules/.package-lock.json: web/package-lock.json
 console: web/node_modules/.package-lock.json
 	cd web && npm run --silent format && npm run --silent build
 
+# Renew the pictures of the manual in docs/guides, from a real cluster. Needs chromium, and takes about four minutes.
+screenshots: $(STAMP)
+	$(BIN)/python -m tests.integration.gateway.screenshots
+
 # Lint and types of the pages, and whether the built files are current.
 ifeq ($(shell command -v npm),)
 check-console:

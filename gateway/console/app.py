@@ -17,7 +17,22 @@ from admin_api.answers import error
 from chronik._kafka.client.errors import DENIED, NOT_FOUND, ClientError, RefusedError
 from chronik._kafka.records.reader import RecordError
 from gateway.console import runbooks
-from gateway.console.routes import access, backups, brokers, cluster, groups, jobs, losses, producing, records, schedules, schemas, sql, topics
+from gateway.console.routes import (
+    access,
+    backups,
+    brokers,
+    cluster,
+    groups,
+    jobs,
+    losses,
+    producing,
+    queues,
+    records,
+    schedules,
+    schemas,
+    sql,
+    topics,
+)
 from gateway.console.sql.running import Queries
 from gateway.node import Node, Refused
 from gateway.registry.errors import RegistryError
@@ -35,7 +50,7 @@ def create_app(node: Node, registry: ASGIApp) -> ASGIApp:
     app = FastAPI(openapi_url=None, redirect_slashes=False)
     app.state.node, app.state.registry = node, registry
     app.state.queries = Queries()
-    for module in (cluster, brokers, topics, records, producing, groups, jobs, losses, schedules, schemas, access, backups, sql):
+    for module in (cluster, brokers, topics, records, producing, groups, jobs, queues, losses, schedules, schemas, access, backups, sql):
         app.include_router(module.routes, prefix="/console/api")
     app.include_router(jobs.admin_routes, prefix="/admin")
     app.include_router(runbooks.routes, prefix="/console")

@@ -9,6 +9,7 @@ import "./styles/sql.css";
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { CHANGED, LOGGED_OUT, useApi } from "./api";
+import { SCHEDULE_PREFIX } from "./jobs/links";
 import { useRoute } from "./router";
 import { type Session, SessionContext } from "./session";
 import { Page } from "./ui/layout";
@@ -20,6 +21,7 @@ import { BrokerSettings } from "./views/brokers";
 import { Bucket } from "./views/bucket";
 import { Group } from "./views/group";
 import { Groups } from "./views/groups";
+import { Jobs } from "./views/jobs";
 import { Login, LoginByLink } from "./views/login";
 import { Mirrors } from "./views/mirrors";
 import { Overview } from "./views/overview";
@@ -41,8 +43,10 @@ function View() {
       return name ? <Topic key={name} topic={name} tab={part ?? "records"} /> : <Topics />;
     case "groups":
       return name ? <Group key={name} group={name} /> : <Groups />;
+    case "jobs":
+      return name ? <Group key={name} group={name} /> : <Jobs />;
     case "schedules":
-      return <Schedules />;
+      return name ? <Group key={SCHEDULE_PREFIX + name} group={SCHEDULE_PREFIX + name} /> : <Schedules />;
     case "schemas":
       return name ? <Subject key={name} subject={name} /> : <Schemas />;
     case "sql":

@@ -21,6 +21,7 @@ from broker.node.parts.progress import Progress
 from broker.refused import Refused
 from broker.security.acls import OPERATIONS
 from broker.security.caller import Caller
+from broker.shares.reports.activity import activity_of
 from chronik._kafka.security.acls import Resource
 from wal.troubles import Trouble
 
@@ -31,6 +32,14 @@ CALL_TIMEOUT_MS = 5_000
 class _Result(msgspec.Struct):
     answer: msgspec.Raw
     refused: tuple[str, str, str] | None = None
+
+
+def _lag_answer(whole: GroupLag, shown: GroupLag) -> dict[str, Any]:
+    """Return the fields of `shown`. A share group also gets the `activity` of all its partitions."""
+    fields = msgspec.structs.asdict(shown)
+    if whole.history:
+        fields["activity"] = activity_of(((one.topic, one.jobs) for one in whole.partitions if one.jobs), whole.history)
+    return fields
 
 
 class GatewayHost:
@@ -124,15 +133,15 @@ class GatewayHost:
                 yield 2
         return found
 
-    def _lags(self, group: str | None = None, topic: str | None = None) -> Steps[Sequence[GroupLag]]:
+    def _lags(self, group: str | None = None, topic: str | None = None) -> Steps[Sequence[dict[str, Any]]]:
         """Groups that this node coordinates: one with all its partitions, those that read a topic with its partitions, or all with none."""
         groups = self._member().consumer_lag.groups
         if group is not None:
-            return [groups[group]] if group in groups else []
+            return [_lag_answer(groups[group], groups[group])] if group in groups else []
         found = []
         for one in groups.values():
             partitions = tuple(part for part in one.partitions if part.topic == topic) if topic else ()
             if partitions or not topic:
-                found.append(msgspec.structs.replace(one, partitions=partitions, history=()))
-            yield LOOK
+                found.append(_lag_answer(one, msgspec.structs.replace(one, partitions=partitions, history=())))
+            yield LOOK * (1 + len(one.partitions))
         return found

@@ -27,6 +27,7 @@ from gateway.node import ITSELF
 routes = APIRouter()
 LOOKUPS_MAX = 200
 BEHIND_MS = 60_000
+ACTIVITY_COUNTS = ("unfinished", "running", "retrying", "dying", "failed_attempts")
 Way = Literal["earliest", "latest", "time", "offset", "by"]
 Signed = Annotated[int, Query(gt=-1 << 63, lt=1 << 63)]
 
@@ -56,15 +57,31 @@ def _total(parts: list[dict[str, Any]]) -> dict[str, Any]:
     return {"status": status, "lag": lag, "lag_ms": (lag_ms or None) if lag else 0}
 
 
-def queue_status(status: str, lag_ms: int | None, open_letters: int = 0) -> str:
+def queue_status(status: str, lag_ms: int | None, open_letters: int = 0, retrying: int = 0) -> str:
     """The status that the console shows for a share group, or for some of its partitions.
 
-    A coordinator says "ok" as long as some jobs succeed, also with a backlog.
+    A coordinator says "ok" as long as some jobs succeed, also with a backlog, and during the first seconds in which all fail.
     """
     if open_letters and status in ("ok", "warning"):
         return "failing"
-    is_behind = (lag_ms or 0) >= BEHIND_MS
-    return "behind" if status == "ok" and is_behind else status
+    if status != "ok":
+        return status
+    if (lag_ms or 0) >= BEHIND_MS:
+        return "behind"
+    return "retrying" if retrying else "ok"
+
+
+def _activity(watched: dict[str, Any], visible_topics: set[str]) -> dict[str, int]:
+    """Add up the counts of a queue's visible topics. The recent results are those of the whole group, like its chart.
+
+    The result is empty if the coordinator's release reports no activity.
+    """
+    activity = watched.get("activity")
+    if activity is None:
+        return {}
+    shown = [counts for topic, counts in activity["topics"].items() if topic in visible_topics]
+    totals = {name: sum(counts[name] for counts in shown) for name in ACTIVITY_COUNTS}
+    return totals | {"recent_done": activity["recent_done"], "recent_failed": activity["recent_failed"]}
 
 
 @routes.get("/groups")
@@ -74,12 +91,16 @@ def list_groups(visit: Reading, topic: Name | None = None) -> Response:
         visit.client.topic(topic)  # needs the right to describe it
     (rows, silent), watched = groups.all_groups(visit.client), _watched(visit, topic=topic)
     visible = visit.visible(Resource.GROUP, list(watched))
+    queue_topics = {name for group in visible for name in watched[group].get("activity", {}).get("topics", ())}
+    counted_topics = {topic} if topic else visit.visible(Resource.TOPIC, list(queue_topics))
     for row in rows:
         if row["group"] in visible:
             lag = watched[row["group"]]
             row.update(_total(lag["partitions"] or [lag]), open_letters=lag.get("open_letters", 0))
             if row["type"] == "share":
-                row["status"] = queue_status(row["status"], row["lag_ms"], row["open_letters"])
+                activity = _activity(lag, counted_topics)
+                row["activity"] = activity or None
+                row["status"] = queue_status(row["status"], row["lag_ms"], row["open_letters"], activity.get("retrying", 0))
                 row["problems"] = [one["reason"] for one in _visible_problems(visit, lag) if one.get("topic")]
         if is_stopped_schedule(row):
             row["status"] = "stopped"
@@ -92,7 +113,8 @@ def describe(visit: Reading, group: Name) -> Response:
     watched = _watched(visit, group=group).get(group, {})
     found["status"] = watched.get("status")
     if watched and found["type"] == "share":
-        found["status"] = queue_status(watched["status"], watched["lag_ms"], watched.get("open_letters", 0))
+        activity = _activity(watched, {row["topic"] for row in found["partitions"]})
+        found["status"] = queue_status(watched["status"], watched["lag_ms"], watched.get("open_letters", 0), activity.get("retrying", 0))
     if is_stopped_schedule(found):
         found["status"] = "stopped"
     _add_times(visit, watched, found["partitions"])
@@ -108,7 +130,8 @@ def _add_times(visit: Visit, watched: dict[str, Any], rows: list[dict[str, Any]]
         one = known.get((row["topic"], row["partition"]), {})
         row["lag_ms"] = 0 if row["lag"] == 0 else one.get("lag_ms") or None
         if one.get("jobs"):  # the oldest record of a queue may be delayed on purpose
-            row |= {"jobs": one["jobs"], "lag_ms": one["lag_ms"], "status": queue_status(one["status"], one["lag_ms"])}
+            status = queue_status(one["status"], one["lag_ms"], retrying=one["jobs"].get("retrying", 0))
+            row |= {"jobs": one["jobs"], "lag_ms": one["lag_ms"], "status": status}
     unknown = [row for row in rows if row["lag"] and row["lag_ms"] is None and row["offset"] is not None][:LOOKUPS_MAX]
     ages_ms = visit.node.ask("ages", records=[(row["topic"], row["partition"], row["offset"]) for row in unknown])
     for row, age_ms in zip(unknown, ages_ms, strict=True):

@@ -28,10 +28,12 @@ def is_stopped_schedule(group: dict[str, Any]) -> bool:
 
 
 @routes.get("/schedules")
-def list_schedules(visit: Reading) -> Response:
-    names, silent = operating.list_names(visit.client)
+def list_schedules(visit: Reading, name: Name | None = None) -> Response:
+    """With `name`, only that schedule."""
+    listed, silent = operating.list_names(visit.client)
+    names = [one for one in listed if name in (None, one)]
     with visit.node.client(ITSELF) as own:  # whoever may describe a group learns of its pause and letters on its page, too
-        rows = [operating.describe(visit.client, name, own) for name in names]
+        rows = [operating.describe(visit.client, one, own) for one in names]
     return answer({"schedules": [row | _rights(visit, row) for row in rows], "silent": silent})
 
 

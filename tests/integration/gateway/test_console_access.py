@@ -161,6 +161,9 @@ def test_a_schedule_needs_the_rights_of_its_guide(console, cluster):
         wait_until("its state", lambda: statuses() == ["stopped"])
         console.sees("every 1 d")
         expect(console.row("report").get_by_role("button")).to_have_count(0)
+        console.row("report").get_by_role("link").click()
+        console.sees("Ruleevery 1 d")
+        expect(console.button("Run now").or_(console.button("Remove"))).to_have_count(0)
         assert status(console, "schedule/run", body) == status(console, "schedule/remove", body) == 403
         allow(Operation.WRITE, Resource.TOPIC)
         wait_until("the run", lambda: status(console, "schedule/run", body) == 200)

@@ -40,10 +40,9 @@ def test_failing_jobs_are_found_and_repaired(console, cluster, tmp_path):
     page = console.page
     with shop(cluster, tmp_path) as notes:
         console.open("")
-        troubled = page.get_by_label("Groups that need attention")
-        expect(troubled).to_contain_text("failing")
+        console.sees("Jobs are failing in billing")
         console.photograph("jobs overview")
-        troubled.get_by_role("link", name="billing").click()
+        page.get_by_label("Failures of jobs").get_by_role("link", name="billing").first.click()
         expect(tab(console, "Dead 3")).to_have_attribute("aria-current", "page")
         expect(console.row("orders:0:5")).to_contain_text("unknown card in typo <img src=x")
         expect(page.locator("main img")).to_have_count(0)
@@ -300,7 +299,7 @@ def test_a_task_that_always_fails_is_named_on_the_overview_and_the_page_of_its_g
     with started(tmp_path, url, *worker), started(tmp_path, url, *caller):
         wait_until("the problem", lambda: problem in run(cluster, "group describe broken.workers"))
         console.open("")
-        expect(console.row("broken.workers")).to_contain_text(problem)
+        expect(console.page.get_by_label("Groups that need attention")).to_contain_text(problem)
         console.photograph("overview failing task")
         console.open("groups/broken.workers")
         console.sees(problem.removeprefix("task"), "Next step: correct the task")

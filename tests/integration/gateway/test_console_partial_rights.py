@@ -27,7 +27,18 @@ def pay(salary):
 SECURED = {"super.users": "User:ANONYMOUS", "authorizer.class.name": "StandardAuthorizer"}
 RIGHTS = [(Resource.GROUP, "billing"), (Resource.TOPIC, "orders"), (Resource.TOPIC, "dlq.billing")]
 HIDDEN = ("salaries", "PermissionError", "secret")
-VIEWS = ("", "topics", "topics/orders", "topics/orders/partitions", "topics/orders/consumers", "topics/dlq.billing", "groups", "schedules", "schemas")
+VIEWS = (
+    "",
+    "topics",
+    "topics/orders",
+    "topics/orders/partitions",
+    "topics/orders/consumers",
+    "topics/dlq.billing",
+    "groups",
+    "jobs",
+    "schedules",
+    "schemas",
+)
 
 
 @pytest.fixture(scope="module")
@@ -74,6 +85,19 @@ def test_the_page_of_the_group_shows_the_jobs_of_the_one_topic(console):
     console.photograph("rights reset")
     expect(console.dialog).not_to_contain_text("ACLs")
     console.page.keyboard.press("Escape")
+
+
+def test_the_list_of_queues_counts_only_the_jobs_of_the_one_topic(console):
+    api = f"{console.url}/console/api"
+    console.open("jobs")
+    expect(console.page.get_by_label("Failures of jobs")).to_contain_text("ConnectionError")
+    wait_until("the counts", lambda: console.page.request.get(f"{api}/groups").json()["groups"][0]["activity"]["failed_attempts"] == 2)
+    listed = console.page.request.get(f"{api}/groups")
+    assert listed.json()["groups"][0]["activity"]["retrying"] == 1
+    assert_hides_the_other_topic(listed.text())
+    assert_hides_the_other_topic(console.page.request.get(f"{api}/queues/failures?group=billing").text())
+    (foreign,) = console.page.request.get(f"{api}/queues/failures?group=payroll").json()
+    assert "summary" not in foreign and "ACLs" in foreign["problem"]
 
 
 @pytest.mark.parametrize("view", [*VIEWS, "topics/orders?open=0-0", "topics/dlq.billing?open=0-0"])

@@ -61,6 +61,19 @@ def test_schedules_are_shown_started_and_removed(tmp_path):
             console.act("Run now", within=broken, refused="not finished")
             expect(slow).to_contain_text("latethe last run still goes on")
             console.photograph("schedules")
+
+            leap.get_by_role("link", name="reports.leap").click()
+            console.sees("Rule0 3 29 2 * in Europe/Berlin", "Next run")
+            expect(console.page.locator("main").get_by_role("button").first).to_have_text("Run now")
+            expect(console.button("Remove")).to_have_count(0)
+            console.act("Run now", within=console.page.locator(".heading"))
+            wait_until("the second run", lambda: (tmp_path / "log").read_text().count("leap has run") == 2)
+            console.photograph("schedule")
+            console.open("groups/schedule.reports.broken")  # as in earlier releases
+            console.act("Run now", within=console.page.locator(".heading"), refused="not finished")
+            expect(console.page.locator("main img")).to_have_count(0)
+            console.photograph("schedule failing")
+            console.open("schedules")
             (tmp_path / "go").touch()
             process.send_signal(signal.SIGTERM)
             assert process.wait(WAIT_S) == 0
@@ -71,11 +84,12 @@ def test_schedules_are_shown_started_and_removed(tmp_path):
         console.sees("share.rate.limit=mail:5/s has no effect: the group reads no topic mail")
         console.open("")
         expect(console.page.get_by_label("Groups that need attention").get_by_role("row").filter(has_text="reports.leap")).to_contain_text("stopped")
-        console.open("schedules")
-        for row in (leap, broken, slow):
+        console.open("schedules/reports.leap")
+        console.act("Remove")
+        for row in (broken, slow):
             console.act("Remove", within=row)
         console.sees("No schedules")
         with client_of(cluster) as client:
             assert topics.list_topics(client, internal=False) == [] and groups.all_groups(client)[0] == []
-        assert (tmp_path / "log").read_text().count("leap has run") == 1
+        assert (tmp_path / "log").read_text().count("leap has run") == 2
     assert cluster.surprises() == []

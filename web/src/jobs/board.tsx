@@ -2,47 +2,61 @@
 import { X } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 import { count, counted, sentence, sum } from "../format";
-import { link, setQuery, useRoute, withQuery } from "../router";
+import { setQuery, useRoute, withQuery } from "../router";
 import { Badge, Card } from "../ui/layout";
 import { Empty } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { JobActions, TickedActions } from "./actions";
 import { COUNTS_RESTART, FailedCount } from "./failed";
+import { queueLink } from "./links";
 import type { Failure, Filter, Job, State, Summary } from "./search";
 import { JobTable } from "./table";
 
 const STATES: State[] = ["running", "retrying", "delayed", "waiting", "dying", "dead"];
 const URGENT: State[] = ["dead", "dying", "retrying"];
 
-export function Failures({ group, failures, rarer }: { group: string; failures: Failure[]; rarer: number }) {
-  const linkTo = ({ exception }: Failure, tab: string) => withQuery(link("groups", group, tab), { exception });
-  const hasJobs = (row: Failure) => Object.keys(row.states).length > 0;
-  /** The name of a rejection already has its reason. */
-  const message = ({ exception, example }: Failure) => (example === exception ? "" : example.slice(exception.split(":")[0]?.length).slice(1));
-  const name = (row: Failure) => (
+export type QueueFailure = Failure & { group: string };
+
+const linkTo = ({ group, exception }: QueueFailure, tab: string) => withQuery(queueLink(group, tab), { exception });
+const hasJobs = (row: Failure) => Object.keys(row.states).length > 0;
+/** The name of a rejection already has its reason. */
+const message = ({ exception, example }: Failure) => (example === exception ? "" : example.slice(exception.split(":")[0]?.length).slice(1));
+
+export const openFailure = (row: QueueFailure) => hasJobs(row) && location.assign(linkTo(row, "all"));
+
+export function ExceptionName({ row, text = row.exception }: { row: QueueFailure; text?: string }) {
+  return (
     <>
-      {hasJobs(row) ? <a href={linkTo(row, "all")}>{row.exception}</a> : row.exception}{" "}
+      {hasJobs(row) ? <a href={linkTo(row, "all")}>{text}</a> : text}{" "}
       <small class="muted" title={row.example}>
         {message(row)}
       </small>
     </>
   );
+}
+
+/** A column for each state that one of the failures has. */
+export function countColumns(failures: Failure[]): Column<QueueFailure>[] {
   const counts = STATES.filter((state) => failures.some((row) => row.states[state])).map(
-    (state): Column<Failure> => ({
+    (state): Column<QueueFailure> => ({
       title: sentence(state),
       show: (row) => row.states[state] && <a href={linkTo(row, state)}>{count(row.states[state])}</a>,
       class: "right",
     }),
   );
   if (failures.some((row) => row.failed)) counts.push({ title: "Failed, not kept", show: (row) => <FailedCount failure={row} />, class: "right" });
+  return counts;
+}
+
+export function Failures({ group, failures, rarer }: { group: string; failures: Failure[]; rarer: number }) {
   return (
     <Card title="Failures" actions={rarer > 0 && <span class="muted">without {counted(rarer, "rarer kind")}</span>}>
       <div class="jobs failures short">
-        <Table
-          rows={failures}
-          columns={[{ title: "Exception", show: name, class: "clip" }, ...counts]}
+        <Table<QueueFailure>
+          rows={failures.map((failure) => ({ ...failure, group }))}
+          columns={[{ title: "Exception", show: (row) => <ExceptionName row={row} />, class: "clip" }, ...countColumns(failures)]}
           id={(row) => row.exception}
-          open={(row) => hasJobs(row) && location.assign(linkTo(row, "all"))}
+          open={openFailure}
           empty={<Empty title="No failures to show">Jobs that retry, have failed or are dead appear here, by exception. {COUNTS_RESTART}</Empty>}
         />
       </div>
@@ -68,7 +82,7 @@ export function Board({ group, summary, mayAct }: { group: string; summary: Summ
     const jobs = own ? counts[own] : sum(Object.values(counts));
     const isUrgent = own && jobs && URGENT.includes(own);
     return (
-      <a key={own} href={withQuery(link("groups", group, own ?? "all"), kept)} aria-current={own === state ? "page" : undefined}>
+      <a key={own} href={withQuery(queueLink(group, own ?? "all"), kept)} aria-current={own === state ? "page" : undefined}>
         {sentence(own ?? "all")}{" "}
         {!search && !kept.key && !kept.topic && jobs !== null && <Badge tone={isUrgent ? "bad" : "plain"}>{count(jobs ?? 0)}</Badge>}
       </a>

@@ -3,7 +3,8 @@ import { useEffect, useState } from "preact/hooks";
 import { apiUrl, asApiError, CHANGED, REFRESH_MS, type Resource, request } from "../api";
 import type { Long } from "../json";
 import type { Place, Row } from "../records/search";
-import { link, withQuery } from "../router";
+import { withQuery } from "../router";
+import { queueLink } from "./links";
 
 const PAGE_ROWS = 25;
 /** A search that has found nothing goes on by itself until it has read so many jobs. */
@@ -57,7 +58,7 @@ export const nameOf = ({ topic, partition, offset }: Place) => `${topic}:${parti
 /** Actions name a dead job by its letter. */
 export const idOf = (job: Facts) => nameOf(job.letter ?? job);
 export const attemptOf = ({ attempt, attempts_max }: Facts) => (attempts_max ? `${attempt} of ${attempts_max}` : attempt);
-export const jobLink = (group: string, place: Place) => withQuery(link("groups", group, "all"), { ...placeOf(place), open: nameOf(place) });
+export const jobLink = (group: string, place: Place) => withQuery(queueLink(group, "all"), { ...placeOf(place), open: nameOf(place) });
 
 /** The page that begins at `start`. It stands still while a dialog is open, which would otherwise vanish with its row. */
 export function useJobs(filter: Filter, start?: string): Resource<Found> & { searching?: boolean } {

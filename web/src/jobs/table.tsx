@@ -5,12 +5,13 @@ import { counted } from "../format";
 import { RecordDetails } from "../records/details";
 import { Preview } from "../records/table";
 import { argumentsOf } from "../records/task";
-import { link, setQuery, useRoute, withQuery } from "../router";
+import { setQuery, useRoute, withQuery } from "../router";
 import { useSession } from "../session";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { JobActions } from "./actions";
 import { StateBadge, When } from "./facts";
+import { queueLink } from "./links";
 import { attemptOf, type Filter, idOf, type Job, nameOf, placeOf, useJobs } from "./search";
 
 function keyOf(job: Job) {
@@ -101,7 +102,7 @@ export function JobTable({ filter, mayAct, ...ticks }: { filter: Filter; mayAct:
   const found = useJobs(filter, starts.at(-1));
   const { group, state, search, key, exception, topic } = filter;
   const order = state && ORDERS[state];
-  const allStates = search && state && <a href={withQuery(link("groups", group, "all"), { search, key, exception, topic })}>Search all states</a>;
+  const allStates = search && state && <a href={withQuery(queueLink(group, "all"), { search, key, exception, topic })}>Search all states</a>;
   return (
     <Load from={found}>
       {({ jobs, next, searched, stopped_early }) => (

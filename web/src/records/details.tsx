@@ -2,6 +2,7 @@ import { apiUrl, change, useApi } from "../api";
 import { bytes } from "../format";
 import { JobActions } from "../jobs/actions";
 import { GroupStates, StateBadge } from "../jobs/facts";
+import { queueLink } from "../jobs/links";
 import { link, withQuery } from "../router";
 import { Code } from "../ui/code";
 import { Action } from "../ui/forms";
@@ -51,7 +52,7 @@ export function RecordDetails({ key_view, value_view, group, ...place }: Place &
             </small>
             {record.origin && (
               <p>
-                Dead letter of <a href={link("groups", record.origin.group, "dead")}>{record.origin.group}</a>{" "}
+                Dead letter of <a href={queueLink(record.origin.group, "dead")}>{record.origin.group}</a>{" "}
                 {record.letter_state && <StateBadge state={record.letter_state} />}
               </p>
             )}

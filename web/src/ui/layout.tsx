@@ -4,9 +4,10 @@ import { useEffect } from "preact/hooks";
 import { link } from "../router";
 
 export type Tone = "good" | "warn" | "bad" | "accent" | "plain";
-type PageProps = { title: string; about?: Children; parent?: string; actions?: Children; children: Children };
+type PageProps = { title: string; about?: Children; parent?: string; actions?: Children; deletions?: Children; children: Children };
 
-export function Page({ title, about, parent, actions, children }: PageProps) {
+/** The buttons in `deletions` stand at the end, so that none is the page's first button, whatever the user's rights hide. */
+export function Page({ title, about, parent, actions, deletions, children }: PageProps) {
   useEffect(() => {
     document.title = `${title} · Chronik`;
     scrollTo(0, 0);
@@ -22,6 +23,7 @@ export function Page({ title, about, parent, actions, children }: PageProps) {
         <div class="row">{actions}</div>
       </header>
       {children}
+      <div class="row end deletions">{deletions}</div>
     </>
   );
 }

@@ -1,9 +1,11 @@
 import { change, useApi } from "../api";
-import { count, counted, millis } from "../format";
+import { count, counted, millis, sentence } from "../format";
 import { Pausing } from "../jobs/actions";
+import { scheduleOf } from "../jobs/links";
 import { type Queue, QueueView } from "../jobs/queue";
+import { Remove, RunNow, type Schedule, ScheduleFacts } from "../jobs/schedule";
 import type { Long } from "../json";
-import { go, link } from "../router";
+import { go, link, useRoute } from "../router";
 import { type Rights, useSession } from "../session";
 import { Action, DialogButton } from "../ui/forms";
 import { Card, Page, Stats } from "../ui/layout";
@@ -71,12 +73,13 @@ const QUEUE_PARTITIONS: Column<Partition>[] = [
 const NO_MEMBERS = <Empty title="No members">No consumer of this group is running.</Empty>;
 const HIDDEN_MEMBERS = <Empty title="The members are hidden">To see them, you need the right to describe each of their topics.</Empty>;
 
-function aboutQueue({ queue, status, members, members_hidden }: Details) {
+/** A schedule has a status of its own, which also covers late runs. */
+function aboutQueue({ queue, status, members, members_hidden }: Details, showsStatus: boolean) {
   if (!queue) return null;
   const letters = queue.letter_topic;
   return (
     <>
-      <GroupStatus status={status} /> Share group{members_hidden ? "" : ` with ${counted(members.length, "member")}`}.{" "}
+      {showsStatus && <GroupStatus status={status} />} Share group{members_hidden ? "" : ` with ${counted(members.length, "member")}`}.{" "}
       {letters ? (
         <>
           Dead letters go to <a href={link("topics", letters)}>{letters}</a>.
@@ -89,10 +92,37 @@ function aboutQueue({ queue, status, members, members_hidden }: Details) {
 }
 
 export function Group({ group }: { group: string }) {
+  const name = scheduleOf(group);
+  return name ? <ScheduleGroup group={group} name={name} /> : <GroupPage group={group} />;
+}
+
+function ScheduleGroup({ group, name }: { group: string; name: string }) {
+  const { data, error } = useApi<{ schedules: Schedule[] }>("schedules", { name });
+  const unknown = error && { name, group, status: "unknown", problem: error.message };
+  return <GroupPage group={group} schedule={unknown ?? data?.schedules[0]} />;
+}
+
+function GroupPage({ group, schedule }: { group: string; schedule?: Schedule }) {
   const { read_only } = useSession();
   const details = useApi<Details>("group", { group });
+  const [section] = useRoute().path;
+  const found = details.data;
+  const actions = found && (
+    <>
+      {schedule && <RunNow row={schedule} look="primary" />}
+      <Actions {...found} />
+    </>
+  );
+  const deletions = schedule?.rule ? <Remove row={schedule} /> : found && <DeleteGroup {...found} />;
   return (
-    <Page title={group} parent="Groups" about={details.data && aboutQueue(details.data)} actions={details.data && <Actions {...details.data} />}>
+    <Page
+      title={schedule?.name ?? group}
+      parent={sentence(section ?? "groups")}
+      about={found && aboutQueue(found, !schedule?.rule)}
+      actions={actions}
+      deletions={deletions}
+    >
+      {schedule && <ScheduleFacts row={schedule} />}
       <Load from={details}>
         {({ state, type, members, members_hidden, partitions, lag, lag_ms, queue, may }) => (
           <>
@@ -146,23 +176,28 @@ function Actions({ group, partitions, members, members_hidden, may, queue, lag }
   const pausing = { group, jobs: Number(lag), hasHidden: members_hidden, isAllPaused: queue?.paused_topics.includes("*") };
   return (
     <>
-      <Action
-        label="Delete group"
-        danger
-        allowed={may.includes("delete")}
-        submit="Delete"
-        run={() => change("group/delete", { group }).then(() => go("groups"))}
-      >
-        <p>
-          This deletes <b>{group}</b> with its offsets. Its consumers must be stopped.
-        </p>
-        {queue && <Losses of="group" query={{ group }} />}
-      </Action>
+      <Pausing verb="Pause" {...pausing} topics={active} allowed={mayPause && active.length > 0} />
+      <Pausing verb="Resume" {...pausing} topics={paused} allowed={mayPause && Boolean(queue?.paused_topics.length)} />
       <DialogButton label="Reset offsets" look={queue ? undefined : "primary"} allowed={may.includes("read")}>
         {(close) => <Reset group={group} topics={topics} queue={Boolean(queue)} active={members_hidden || members.length > 0} close={close} />}
       </DialogButton>
-      <Pausing verb="Pause" {...pausing} topics={active} allowed={mayPause && active.length > 0} />
-      <Pausing verb="Resume" {...pausing} topics={paused} allowed={mayPause && Boolean(queue?.paused_topics.length)} />
     </>
+  );
+}
+
+function DeleteGroup({ group, may, queue }: Details) {
+  return (
+    <Action
+      label="Delete group"
+      danger
+      allowed={may.includes("delete")}
+      submit="Delete"
+      run={() => change("group/delete", { group }).then(() => go(queue ? "jobs" : "groups"))}
+    >
+      <p>
+        This deletes <b>{group}</b> with its offsets. Its consumers must be stopped.
+      </p>
+      {queue && <Losses of="group" query={{ group }} />}
+    </Action>
   );
 }

@@ -1,12 +1,14 @@
-import { useApi } from "../api";
+import { type Resource, useApi } from "../api";
 import { millis } from "../format";
+import { type Activity, hasOpenFailures, isQueue } from "../jobs/activity";
+import { queueLink } from "../jobs/links";
 import type { Long } from "../json";
-import { go, link } from "../router";
+import { link } from "../router";
 import { Badge, Card, Page, type Tone } from "../ui/layout";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, minor, numbers, Table } from "../ui/table";
 
-type Summary = {
+export type Summary = {
   group: string;
   type: string;
   state: string;
@@ -16,7 +18,12 @@ type Summary = {
   lag_ms?: Long;
   open_letters?: number;
   problems?: string[];
+  activity?: Activity | null;
 };
+/** `silent`: the coordinators that do not respond. */
+export type Listed = { groups: Summary[]; silent: number[] };
+
+const linkOf = (row: Summary) => (isQueue(row) ? queueLink(row.group) : link("groups", row.group));
 
 export function GroupState({ state }: { state: string }) {
   if (state === "Empty") return <Badge>{state}</Badge>;
@@ -30,8 +37,8 @@ export function GroupStatus({ status }: { status?: string | null }) {
 }
 
 const COLUMNS: Column<Summary>[] = [
-  { title: "Group", value: (row) => row.group, show: (row) => <a href={link("groups", row.group)}>{row.group}</a> },
-  { title: "Kind", value: (row) => row.type, minor: true },
+  { title: "Group", value: (row) => row.group, show: (row) => <a href={linkOf(row)}>{row.group}</a> },
+  { title: "Kind", value: (row) => row.type, class: "word", minor: true },
   { title: "State", value: (row) => row.state, show: (row) => <GroupState state={row.state} />, minor: true },
   { title: "Progress", value: (row) => row.status, show: ({ status }) => status && <GroupStatus status={status} /> },
   minor(numbers("Coordinator", (row) => row.coordinator)),
@@ -42,19 +49,22 @@ const COLUMNS: Column<Summary>[] = [
 
 const PROBLEM: Column<Summary> = {
   title: "Problem",
+  class: "problem",
   show: ({ problems = [] }) => (problems.length > 1 ? `${problems[0]}, and ${problems.length - 1} more` : problems[0]),
 };
 
+/** The overview's table of failures already says all about such a queue. */
+const onlyFails = (row: Summary) => hasOpenFailures(row) && !row.problems?.length && (row.status === "failing" || row.status === "retrying");
+
 /** For the overview; queues come first. It shows nothing while all groups are ok. */
-export function TroubledGroups() {
-  const { data, error } = useApi<{ groups: Summary[] }>("groups");
+export function TroubledGroups({ groups: { data, error } }: { groups: Resource<Listed> }) {
   if (error)
     return (
       <Notice tone="warn" title="The status of the groups is unknown">
         {error.message}
       </Notice>
     );
-  const rows = data?.groups.filter(({ status }) => status && status !== "ok") ?? [];
+  const rows = data?.groups.filter((row) => row.status && row.status !== "ok" && !onlyFails(row)) ?? [];
   rows.sort((one, other) => Number(other.type === "share") - Number(one.type === "share"));
   if (!rows.length) return null;
   const columns = COLUMNS.filter(({ title }) => title !== "Coordinator" && title !== "State");
@@ -65,7 +75,7 @@ export function TroubledGroups() {
           rows={rows}
           columns={rows.some((row) => row.problems?.length) ? [...columns, PROBLEM] : columns}
           id={(row) => row.group}
-          open={(row) => go("groups", row.group)}
+          open={(row) => location.assign(linkOf(row))}
         />
       </div>
     </Card>
@@ -74,7 +84,7 @@ export function TroubledGroups() {
 
 /** All groups, or those that read `topic`. */
 export function GroupList({ topic }: { topic?: string }) {
-  const found = useApi<{ groups: Summary[]; silent: number[] }>("groups", { topic });
+  const found = useApi<Listed>("groups", { topic });
   return (
     <Load from={found}>
       {({ groups, silent }) => (
@@ -89,7 +99,7 @@ export function GroupList({ topic }: { topic?: string }) {
               rows={groups}
               columns={COLUMNS}
               id={(row) => row.group}
-              open={(row) => go("groups", row.group)}
+              open={(row) => location.assign(linkOf(row))}
               search="Search groups"
               empty={<Empty title="No groups">A group appears some seconds after its first consumer.</Empty>}
             />

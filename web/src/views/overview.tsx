@@ -2,11 +2,12 @@ import { useApi } from "../api";
 import { bytes, count, millis, sum } from "../format";
 import { Charts, type History } from "../health/charts";
 import { type Health, Messages } from "../health/messages";
+import { Verdict } from "../jobs/verdict";
 import { Copyable } from "../ui/copy";
 import { Badge, Card, Meter, Page, Stats, type Tone } from "../ui/layout";
-import { Empty, Load, Notice } from "../ui/states";
+import { Empty, Load } from "../ui/states";
 import { type Column, numbers, Table } from "../ui/table";
-import { TroubledGroups } from "./groups";
+import { type Listed, TroubledGroups } from "./groups";
 
 type Details = {
   uptime_seconds: number;
@@ -24,6 +25,7 @@ export type Task = {
   unit: string;
   seconds_left: number | null;
   message: string;
+  node_id: number | null;
 };
 type Service = { service: string; protocol: string; addresses: string[] };
 type Cluster = {
@@ -86,6 +88,9 @@ export const TASKS: Column<Task>[] = [
   numbers("Time left", (task) => task.seconds_left && 1000 * task.seconds_left, millis),
 ];
 
+/** The tasks of a single node, such as a check of its files, move nothing. */
+const movesReplicas = (task: Task) => task.state === "running" && task.unit === "partitions" && task.node_id == null;
+
 function address({ service, protocol, addresses }: Service) {
   const isKafka = service.startsWith("Kafka");
   return (
@@ -104,6 +109,7 @@ function address({ service, protocol, addresses }: Service) {
 
 export function Overview() {
   const cluster = useApi<Cluster>("overview", { host: location.hostname });
+  const groups = useApi<Listed>("groups");
   const history = useApi<History>("history", {}, 10_000);
   return (
     <Page title="Overview" about={cluster.data && `Cluster ${cluster.data.cluster_id}`}>
@@ -111,15 +117,15 @@ export function Overview() {
         {({ members, health, topics, partitions, tasks, services }) => (
           <>
             <Messages {...health} />
-            {!health.problems && <Notice tone="good" title="The cluster is healthy" />}
-            <TroubledGroups />
+            <Verdict groups={groups} areNodesHealthy={!health.problems} />
+            <TroubledGroups groups={groups} />
             <Stats
               values={{
                 "Nodes up": `${members.filter((node) => node.reachable).length} of ${members.length}`,
                 Topics: count(topics),
                 Partitions: count(partitions),
                 Connections: count(sum(members.map((node) => node.details?.resources.connections ?? 0))),
-                "Running tasks": tasks.filter((task) => task.state === "running").length,
+                "Replica moves": count(sum(tasks.filter(movesReplicas).map((task) => task.total - task.done))),
               }}
             />
             <Card title="Addresses for clients">
@@ -132,12 +138,12 @@ export function Overview() {
             <Card title="Nodes">
               <Table rows={members} columns={NODES} id={(node) => node.node_id} />
             </Card>
-            <Card title="Tasks">
+            <Card title="Replica moves and other maintenance">
               <Table
                 rows={tasks}
                 columns={TASKS}
                 id={(task) => task.id}
-                empty={<Empty title="No tasks">Rebalances, restarts, restores and checks of files appear here.</Empty>}
+                empty={<Empty title="No maintenance">Rebalances, restarts, restores and checks of files appear here.</Empty>}
               />
             </Card>
           </>

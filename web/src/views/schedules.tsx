@@ -1,83 +1,16 @@
 // The schedules of chronik.every, with their last and next runs.
-import { change, useApi } from "../api";
-import { counted, fromNow, second } from "../format";
-import { link } from "../router";
-import { Action } from "../ui/forms";
+import { useApi } from "../api";
+import { queueLink } from "../jobs/links";
+import { LastRun, Remove, RunNow, type Schedule, Status, Time } from "../jobs/schedule";
 import { Card, Page } from "../ui/layout";
-import { Losses } from "../ui/losses";
 import { Empty, Load, Notice } from "../ui/states";
 import { type Column, minor, numbers, Table } from "../ui/table";
-import { GroupStatus } from "./groups";
 
-type Run = { due_ms: number; is_manual: boolean; state: string; exception: string | null };
-/** With a `problem`, the fields after it are missing. */
-type Schedule = {
-  name: string;
-  group: string;
-  status: string;
-  problem?: string;
-  rule?: string;
-  next_ms?: number;
-  last?: Run | null;
-  succeeded_ms?: number | null;
-  deadline_ms?: number;
-  notices?: { code: string; reason: string; action: string }[];
-  processes?: number;
-  open_letters?: number;
-  may_run?: boolean;
-  may_remove?: boolean;
-};
-
-function reasonOf({ status, problem, last, open_letters = 0, deadline_ms }: Schedule): string | undefined {
-  if (status === "stopped") return "no process runs it";
-  if (status === "late") return last?.state === "running" ? "the last run still goes on" : "no process has begun its run";
-  if (status === "failing") return last?.exception ?? (open_letters ? counted(open_letters, "dead letter") : "see the notice above");
-  if (status === "overdue") return `no success by ${second(deadline_ms ?? 0)}`;
-  return problem;
-}
-
-function Status({ row }: { row: Schedule }) {
-  const reason = reasonOf(row);
-  return (
-    <>
-      <GroupStatus status={row.status} />
-      <br />
-      <small class="muted" title={reason}>
-        {reason}
-      </small>
-    </>
-  );
-}
-
-function Time({ timeMs, note = "" }: { timeMs: number; note?: string }) {
-  return (
-    <>
-      {second(timeMs)}
-      <br />
-      <small class="muted">{fromNow(timeMs) + note}</small>
-    </>
-  );
-}
-
-function Actions({ row: { name, processes, may_run = false, may_remove = false } }: { row: Schedule }) {
-  const run = () => change("schedule/run", { name }).then(() => `Added a run of ${name}.`);
+function Actions({ row }: { row: Schedule }) {
   return (
     <div class="row end">
-      <Action label="Run now" title={`Run ${name}`} look="small" allowed={may_run} submit="Run" run={run}>
-        <p>The function gets the present time. The next tick stays as it is.{!processes && " The run waits until a process starts."}</p>
-      </Action>
-      <Action
-        label="Remove"
-        title={`Remove ${name}`}
-        look="small"
-        danger
-        allowed={may_remove && !processes}
-        submit="Remove"
-        run={() => change("schedule/remove", { name })}
-      >
-        <p>This deletes its topic, its group and its dead letters. If a process starts it again, it begins anew, without a late run.</p>
-        <Losses of="group" query={{ group: `schedule.${name}` }} />
-      </Action>
+      <RunNow row={row} look="small" />
+      <Remove row={row} look="small" />
     </div>
   );
 }
@@ -88,7 +21,7 @@ const COLUMNS: Column<Schedule>[] = [
     value: (row) => row.name,
     show: (row) => (
       <>
-        <a href={link("groups", row.group)}>{row.name}</a>
+        <a href={queueLink(row.group)}>{row.name}</a>
         <br />
         <small class="muted">{row.rule}</small>
       </>
@@ -98,7 +31,7 @@ const COLUMNS: Column<Schedule>[] = [
   {
     title: "Last run",
     value: (row) => row.last?.due_ms,
-    show: ({ last }) => (last ? <Time timeMs={last.due_ms} note={`, ${last.is_manual ? "manual, " : ""}${last.state}`} /> : "–"),
+    show: (row) => <LastRun {...row} />,
   },
   {
     title: "Last success",

@@ -15,7 +15,12 @@ export function Subject({ subject }: { subject: string }) {
   const { version, compare } = useRoute().query;
   const details = useApi<Details>("schema", { subject, version, compare }, 0);
   return (
-    <Page title={subject} parent="Schemas" actions={details.data && <Actions {...details.data} />}>
+    <Page
+      title={subject}
+      parent="Schemas"
+      actions={details.data && <Actions {...details.data} />}
+      deletions={details.data && <Deletions {...details.data} />}
+    >
       <Load from={details}>
         {({ versions, compatibility, shown, compared, used_by }) => (
           <>
@@ -68,7 +73,16 @@ function Difference({ before, after }: { before: string; after: string }) {
   );
 }
 
-function Actions({ shown, compatibility, may, versions }: Details) {
+function Actions({ shown, compatibility, may }: Details) {
+  return (
+    <>
+      <SetLevel subject={shown.subject} compatibility={compatibility} may={may} />
+      <Register from={shown} allowed={may.includes("write")} />
+    </>
+  );
+}
+
+function Deletions({ shown, may, versions }: Details) {
   const { subject, version } = shown;
   return (
     <>
@@ -94,8 +108,6 @@ function Actions({ shown, compatibility, may, versions }: Details) {
           This deletes version {version} of <b>{subject}</b>. Records that use it can still be decoded.
         </p>
       </Action>
-      <SetLevel subject={subject} compatibility={compatibility} may={may} />
-      <Register from={shown} allowed={may.includes("write")} />
     </>
   );
 }

@@ -29,15 +29,15 @@ type Details = Summary & { rows: Partition[]; may: Rights; held: { size_bytes: n
 export function Topic({ topic, tab }: { topic: string; tab: string }) {
   const details = useApi<Details>("topic", { topic }, 10_000);
   const may = details.data?.may;
-  const actions = may && (
+  const actions = may && <Produce topic={topic} allowed={may.includes("write")} />;
+  const deletions = may && (
     <>
-      <DeleteTopic topic={topic} allowed={may.includes("delete")} />
       <DeleteRecords topic={topic} allowed={may.includes("delete")} />
-      <Produce topic={topic} allowed={may.includes("write")} />
+      <DeleteTopic topic={topic} allowed={may.includes("delete")} />
     </>
   );
   return (
-    <Page title={topic} parent="Topics" actions={actions}>
+    <Page title={topic} parent="Topics" actions={actions} deletions={deletions}>
       <Load from={details}>
         {(found) => (
           <>

@@ -22,3 +22,8 @@ pytestmark = pytest.mark.area("jobs")
 )
 def test_old_jobs_and_open_letters_show(status, lag_ms, open_letters, shown):
     assert queue_status(status, lag_ms, open_letters) == shown
+
+
+@pytest.mark.parametrize(("status", "lag_ms", "shown"), [("ok", 0, "retrying"), ("ok", BEHIND_MS, "behind"), ("failing", 0, "failing")])
+def test_a_retry_shows_unless_something_worse_does(status, lag_ms, shown):
+    assert queue_status(status, lag_ms, retrying=1) == shown
