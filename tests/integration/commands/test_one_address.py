@@ -84,6 +84,13 @@ def test_a_change_reaches_only_the_cluster_in_the_variable(first, second):
     assert "ann" not in run(f"user list -b {first.bootstrap}", CHRONIK_URL=second.bootstrap, CHRONIKCTL_ADMIN=f"127.0.0.1:{second.nodes[1].admin}")
 
 
+def test_a_reset_and_the_status_of_its_group_follow_the_variable(first, second):
+    run("topic create clicks", CHRONIK_URL=second.bootstrap)
+    assert "warning" not in run("group reset readers --topic clicks --to-earliest --yes", CHRONIK_URL=second.bootstrap)
+    wait_until("the columns of the admin API", lambda: "BEHIND" in run("group describe readers", CHRONIK_URL=second.bootstrap))
+    assert "readers" not in run(f"group list -b {first.bootstrap}")
+
+
 def test_a_context_with_only_brokers_leads_to_its_registry(first, second, tmp_path):
     contexts = {"CHRONIKCTL_CONFIG": str(tmp_path / "contexts")}
     assert kraft_ctl(None, "context", "set", "two", "-b", second.bootstrap, **contexts).returncode == 0
