@@ -1,5 +1,7 @@
 // The upper part of a share group's page.
+
 import { compact, counted } from "../format";
+import { WithLinks } from "../health/messages";
 import { Chart } from "../ui/chart";
 import { Notice } from "../ui/states";
 import { Hidden } from "./actions";
@@ -74,7 +76,7 @@ export function QueueView({
       ))}
       {problems.map(({ reason, action }) => (
         <Notice key={reason} tone="bad" title={reason}>
-          Next step: {action}
+          Next step: <WithLinks text={action} />
         </Notice>
       ))}
       {idle_limits.map((sentence) => (

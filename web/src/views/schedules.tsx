@@ -1,5 +1,7 @@
 // The schedules of chronik.every, with their last and next runs.
+
 import { useApi } from "../api";
+import { WithLinks } from "../health/messages";
 import { queueLink } from "../jobs/links";
 import { LastRun, Remove, RunNow, type Schedule, Status, Time } from "../jobs/schedule";
 import { Card, Page } from "../ui/layout";
@@ -58,7 +60,7 @@ export function Schedules() {
             {schedules.flatMap(({ name, notices = [] }) =>
               notices.map(({ code, reason, action }) => (
                 <Notice key={name + code} tone="bad" title={`Schedule ${name}: ${reason}`}>
-                  Next step: {action}
+                  Next step: <WithLinks text={action} />
                 </Notice>
               )),
             )}
