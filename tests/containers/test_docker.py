@@ -172,6 +172,13 @@ def test_the_compose_file(stranger):
     assert "Failed to connect" in stranger("curl", "-sS", f"http://{ADDRESS}:8081/subjects", code=7)
 
 
+def test_compose_prints_the_lines_of_the_readme():
+    """The image is built already, because a sealed machine reaches no registry."""
+    shown = re.findall(r"(?m)^ ?Container .*", (ROOT / "README.md").read_text())
+    printed = run(["sh", "-c", "docker-compose up --wait 2>&1"], cwd=ROOT)
+    assert shown and {line.strip() for line in shown} <= {line.strip() for line in printed.splitlines()}, printed
+
+
 def test_the_compose_file_keeps_every_record_through_kills_and_new_containers():
     text = (ROOT / "docker-compose.yml").read_text()
     compose(text, "up", "--wait")

@@ -13,6 +13,8 @@ from tests.support.processes import ROOT, ProcessCluster, wait_until
 
 SETTINGS = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "3"}
 KILL = "kill -9 PID_OF_NODE_1"
+COMPOSE = "docker compose "
+"""`make containers` checks its output."""
 ONLY_LOOKS = ("curl ", "chronik status", "chronik topic describe", "chronik-server debug")
 """These commands show a state that may take a moment to arrive."""
 VARYING = re.compile(r'(?<="node_id":)\d.*?"term":\d|(?<=timestamp=)\d+|(?<=term=)\d+|(?<=index=)\d+|\d  1,2,3 +1,2,3')
@@ -65,5 +67,5 @@ def test_the_commands_print_what_the_page_shows(page, tmp_path):
                 cluster.nodes[1].kill()
             elif command.startswith(ONLY_LOOKS):
                 wait_until(command, lambda command=command, lines=lines: check(command, lines))
-            else:
+            elif not command.startswith(COMPOSE):
                 check(command, lines)
