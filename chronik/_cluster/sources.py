@@ -96,12 +96,16 @@ def _are_tokens_for(servers: str) -> bool:
     """The tokens in CHRONIKCTL_* belong to the cluster that the operator's settings name, if they name one."""
     if not has_token():
         return False
-    flags = {"servers": os.environ.get(OPERATORS_SERVERS) or None, "context": os.environ.get("CHRONIKCTL_CONTEXT") or None}
     try:
-        named = with_context(flags, lambda _: None).get("servers")
+        named = _operators_servers()
     except SettingError:
         return False
     return named is None or is_same(named, servers)
+
+
+def _operators_servers() -> str | None:
+    flags = {"servers": os.environ.get(OPERATORS_SERVERS) or None, "context": os.environ.get("CHRONIKCTL_CONTEXT") or None}
+    return with_context(flags, lambda _: None).get("servers")
 
 
 def warn_of_context(flags: Mapping[str, Any], found: Mapping[str, Any], warn: Warn) -> None:
@@ -109,6 +113,19 @@ def warn_of_context(flags: Mapping[str, Any], found: Mapping[str, Any], warn: Wa
     is_from_current_context = "servers" in found and not any(flags.get(key) for key in ("servers", "context", "client_file"))
     if url and is_from_current_context and not is_same(found["servers"], url):
         warn(f"using the current context, although {URL} names another cluster; name the context, or leave it with `chronik context use`")
+
+
+def warn_of_operators_cluster(warn: Warn) -> None:
+    """Warn if an operator's settings name other brokers than those of a command that runs an application, and so skips them."""
+    try:
+        named = _operators_servers()
+    except SettingError:
+        return  # an application does not depend on the contexts
+    url = os.environ.get(URL)
+    if named and not is_same(named, url or LOCAL_CLUSTER):
+        source = OPERATORS_SERVERS if os.environ.get(OPERATORS_SERVERS) else "the context"
+        default = f"the cluster in {URL}" if url else "the local cluster"
+        warn(f"{source} names another cluster, but has no effect on this command, whose default is {default}; to choose one, set {URL}")
 
 
 def _warn_of_local_cluster(warn: Warn) -> None:

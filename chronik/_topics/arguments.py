@@ -14,6 +14,8 @@ from chronik._topics.outbox import URL_HELP
 from chronik._values.size import read_size
 
 PROCESSES_MAX = 256
+_CLUSTER_FLAGS = ("-b", "--bootstrap-server", "--context", "-a", "--admin", "--user", "--tls-ca", "--command-config")
+"""Flags with which the other commands name a cluster. An application names its own, so these could not be relied on."""
 
 
 def parse(words: Sequence[str]) -> argparse.Namespace:
@@ -24,7 +26,9 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
     if words[:1] == ["outbox"] and is_short:
         words.insert(1, "relay")
     try:
-        return _parser(with_outbox=words[:1] == ["outbox"]).parse_args(words)
+        parser = _parser(with_outbox=words[:1] == ["outbox"])
+        _refuse_cluster_flags(parser, words)
+        return parser.parse_args(words)
     except SystemExit as ended:
         is_for_monitor = words[:2] == ["outbox", "status"]
         if not ended.code or not is_for_monitor:
@@ -32,6 +36,13 @@ def parse(words: Sequence[str]) -> argparse.Namespace:
         from chronik._topics.outbox.status import UNKNOWN
 
         raise SystemExit(UNKNOWN) from None
+
+
+def _refuse_cluster_flags(parser: argparse.ArgumentParser, words: list[str]) -> None:
+    for flag in (word.partition("=")[0] for word in words):
+        if flag in _CLUSTER_FLAGS:
+            advice = "like your application, it takes the cluster and the login from a variable; set CHRONIK_URL=chronik://HOST:PORT"
+            parser.exit(2, f"error: `chronik {words[0]}` has no {flag}: {advice}, or chroniks://USER:PASSWORD@HOST:PORT with TLS\n")
 
 
 def _parser(with_outbox: bool) -> argparse.ArgumentParser:

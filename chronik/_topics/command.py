@@ -17,6 +17,7 @@ from typing import Any, NoReturn
 
 from chronik import _extras
 from chronik._clock import monotonic
+from chronik._cluster.sources import warn_of_operators_cluster
 from chronik._topics.arguments import parse
 from chronik._topics.errors import TopicError
 from chronik._topics.failures import enable_log
@@ -70,6 +71,7 @@ def _run(arguments: argparse.Namespace) -> None:
     set_up_log(arguments.log_level)
     log.setLevel(arguments.log_level)
     enable_log()
+    warn_of_operators_cluster(log.warning)
     _warn_of_shared_queues(handlers)
     service.run(handlers, None if outbox_url is None else Relay(outbox_url))
 

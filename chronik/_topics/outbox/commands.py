@@ -6,10 +6,12 @@ import argparse
 import dataclasses
 import json
 import os
+import sys
 from itertools import chain
 
+from chronik._cluster.sources import warn_of_operators_cluster
 from chronik._topics.errors import TopicError, translated
-from chronik._topics.link import link_to
+from chronik._topics.link import Link, link_to
 from chronik._topics.outbox import VARIABLE, status
 from chronik._topics.outbox.database import Database, open_database
 from chronik._topics.outbox.home import Home, record_home
@@ -45,8 +47,14 @@ def create(arguments: argparse.Namespace) -> int:
     return 0
 
 
+def link_of_command() -> Link:
+    """Return the link to the cluster in CHRONIK_URL, after a warning if the user may mean another one."""
+    warn_of_operators_cluster(lambda text: print(f"warning: {text}", file=sys.stderr))
+    return link_to(CLUSTER)
+
+
 def adopt(arguments: argparse.Namespace) -> int:
-    link = link_to(CLUSTER)
+    link = link_of_command()
     with _opened(arguments) as database:
         inspect_for_relay(database)
         with translated(), link.client() as client:

@@ -7,17 +7,15 @@ from datetime import datetime
 
 from chronik._clock import wall_time
 from chronik._topics.errors import TopicError
-from chronik._topics.link import link_to
 from chronik._topics.outbox import pruning
-from chronik._topics.outbox.commands import url_of
+from chronik._topics.outbox.commands import link_of_command, url_of
 from chronik._topics.outbox.database import open_database
 from chronik._topics.outbox.handled import Condition, Handled
-from chronik._topics.outbox.relay import CLUSTER
 from chronik._values.moment import read_moment_ms
 
 
 def prune(arguments: argparse.Namespace) -> int:
-    result = pruning.prune(url_of(arguments.url), link_to(CLUSTER))
+    result = pruning.prune(url_of(arguments.url), link_of_command())
     print(f"Expired ids that are deleted: {result.rows}")
     if result.problems:
         raise TopicError("\n".join(result.problems.values()))
