@@ -51,6 +51,15 @@ def for_commands(flags: Settings, typed: Collection[str], warn: Warn, is_on_node
     return _with_variables(flags, with_context(flags, _ignore), warn, is_on_node)
 
 
+def means_own_node(flags: Settings, typed: Collection[str], found: Settings) -> bool:
+    """Return whether a command in a node's container uses that node without being told to. `found`: the result of `for_commands`."""
+    needed = needed_address(flags)
+    if needed != "servers" and needed in found:
+        return False
+    is_from_container = "servers" not in typed and _is_this_machine(flags.get("servers"))
+    return "servers" not in found or is_from_container
+
+
 def _with_variables(flags: Settings, found: dict[str, Any], warn: Warn, is_on_node: bool) -> dict[str, Any]:
     """Add the application's variables, if the operator's settings in `found` name no brokers."""
     url = os.environ.get(URL)

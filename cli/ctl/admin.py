@@ -20,7 +20,7 @@ from chronik._kafka.client.connection.race import HEAD_START_S, AllFailedError, 
 from chronik._kafka.client.settings.addresses import http_addresses, path_of
 from chronik._values.secret import read_token
 from cli.ctl.exits import CommandError, Exit, explained, reading, usage
-from cli.ctl.identity import Place, connection_to, read_identity
+from cli.ctl.identity import Identity, Place, connection_to, read_identity
 
 EXITS = {400: Exit.USAGE, 401: Exit.DENIED, 403: Exit.DENIED, 404: Exit.NOT_FOUND, 422: Exit.USAGE}
 """Exit codes by HTTP status. All other errors are FAILED."""
@@ -58,6 +58,7 @@ class Admin:
     `note`: of the node in this container (`cli.local_node`). The local token opens only that node, so the others are asked with TLS if it has TLS.
 
     A function in place of `addresses` finds them at the first request. Each port must then show the cluster that it has found.
+    `before_change` gets this client before each change, and may raise CommandError.
     """
 
     def __init__(
@@ -67,7 +68,9 @@ class Admin:
         token: str | None = None,
         access: Mapping[str, str | None] = {},
         note: Mapping[str, str] = {},
+        before_change: Callable[[Admin], None] = lambda _: None,
     ) -> None:
+        self._before_change = before_change
         self._find = addresses if callable(addresses) else None
         self._nodes: list[tuple[str, int]] = []
         self._has_response = False
@@ -122,7 +125,7 @@ class Admin:
         host, port = member["addr"].rpartition(":")[0], member["admin_port"]
         if "nodes_ca" in self._note and host.strip("[]") != self._note["own_host"]:
             access = {**self._access, "tls_ca": self._note["nodes_ca"] or self._access.get("tls_ca")}
-            return Admin(f"https://{host}:{port}", self._timeout_s, self._token, access)
+            return Admin(f"https://{host}:{port}", self._timeout_s, self._token, access, before_change=self._before_change)
         try:
             socket.getaddrinfo(host.strip("[]"), port)
         except OSError:  # the name is known to containers only: look for their published ports
@@ -138,13 +141,17 @@ class Admin:
             return self._only(*self._nodes[0])
         return self.for_node(self._members(node_id)[0])
 
-    def registry(self) -> Place | None:
-        """Return the schema registry of a node that responds. None if the node is older than 0.8.0. Raises CommandError if it has none."""
+    def identity(self) -> Identity:
+        """Return what a node that responds shows without a login. Raises CommandError."""
         self.ask(LIVE)
         try:
-            shown = read_identity(*self._nodes[0], self._timeout_s, self._tls, self._paths.get(self._nodes[0], ""))
+            return read_identity(*self._nodes[0], self._timeout_s, self._tls, self._paths.get(self._nodes[0], ""))
         except (OSError, HTTPException) as error:
             raise CommandError(Exit.UNREACHABLE, f"{self.url} gave no valid response: {error}") from error
+
+    def registry(self) -> Place | None:
+        """Return the schema registry of a node that responds. None if the node is older than 0.8.0. Raises CommandError if it has none."""
+        shown = self.identity()
         if not shown.fingerprint:
             return None
         if not shown.registry_port:
@@ -174,6 +181,7 @@ class Admin:
         if needs_live_node and len(self._nodes) > 1:
             self.ask(LIVE)  # moves a node that responds to the front: a change is sent only once
         if body is not None:
+            self._before_change(self)
             return self._change(path, body)
         attempts = [(node, partial(self._exchange, node, self._timeout_s, path)) for node in self._nodes]
         try:

@@ -6,11 +6,13 @@ A command is a function of a `Session` and its own flags that returns an `Answer
 from __future__ import annotations
 
 import inspect
+import os
 import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Annotated, Any
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from cli.ctl.registry import Registry
 
 CLIENT_ID = "kraft-ctl"
+ADMIN_VARIABLE = "CHRONIKCTL_ADMIN"
 TIMEOUT_S = 10.0
 CHANGE_TIMEOUT_S = 60.0
 TIMEOUT_S_MAX = 2_000_000.0
@@ -72,7 +75,7 @@ AdminFlag = Annotated[
     typer.Option(
         "--admin",
         "-a",
-        envvar="CHRONIKCTL_ADMIN",
+        envvar=ADMIN_VARIABLE,
         help="Admin addresses of nodes, as host:port,host:port; with TLS, https://host:port. The first one that responds is used.",
         show_default="found through the brokers, or 127.0.0.1:8080, then 8090 and 8100",
     ),
@@ -116,6 +119,15 @@ TimeoutFlag = Annotated[
 ]
 
 
+class Doubt(NamedTuple):
+    """A setting that may name another cluster than the default one, which the command is about to use (`cli.ctl.defaults`)."""
+
+    needed: str
+    """The key of the address that the command needs."""
+    check: Callable[[str, float], None]
+    """A function of the default cluster's fingerprint and the timeout, which raises CommandError."""
+
+
 class Session:
     """What the common flags say, for one command."""
 
@@ -132,6 +144,7 @@ class Session:
         note: Mapping[str, str] = {},
         registry_rules: RegistryRules | None = None,
         has_named_brokers: bool = False,
+        doubt: Doubt | None = None,
     ) -> None:
         """`note`: of the node in this container (`cli.local_node`). `has_named_brokers`: they lead to the ports that nobody has named."""
         if output_format not in formats:
@@ -144,6 +157,7 @@ class Session:
         self._registry = registry
         self._registry_rules = registry_rules
         self._has_named_brokers = has_named_brokers
+        self._doubt = doubt
         self._found_admin: Place | None = None
         self._access = access
         self._note = note
@@ -157,7 +171,11 @@ class Session:
 
         found = {**self.settings(), "registry_rules": self._registry_rules}
         with explained():
-            return ClusterHandle.of(found, self.timeout_s, CLIENT_ID, ask_password if may_ask else never_ask)
+            cluster = ClusterHandle.of(found, self.timeout_s, CLIENT_ID, ask_password if may_ask else never_ask)
+        if self._doubt is not None and self._doubt.needed != "admin":
+            self._doubt.check(_fingerprint_of_brokers(cluster), self.timeout_s)
+            self._doubt = None
+        return cluster
 
     def kafka(self) -> Client:
         """A client of the cluster; a context manager."""
@@ -180,7 +198,13 @@ class Session:
 
         if self._has_named_brokers and self._admin is LOCAL_ADMIN:
             return Admin(self._find_admin, timeout_s, self._token, {**self._access, "servers": self._servers})
-        return Admin(self._admin, timeout_s, self._token, self._access, self._note)
+        return Admin(self._admin, timeout_s, self._token, self._access, self._note, self._check_before_change)
+
+    def _check_before_change(self, admin: Admin) -> None:
+        """Compare only now, so that a node can still be examined while its cluster is down."""
+        if self._doubt is not None and self._doubt.needed == "admin":
+            self._doubt.check(admin.identity().fingerprint, min(self.timeout_s, TIMEOUT_S))
+            self._doubt = None
 
     def _find_admin(self, timeout_s: float) -> Place:
         from cli.ctl.finding import find_admin
@@ -215,12 +239,21 @@ class Session:
         if self._registry is None and self._has_named_brokers:
             place = find_registry(self.settings(), self.timeout_s)
         elif self._registry is None and self._admin is not LOCAL_ADMIN:
-            place = self.admin().registry()
+            place = self._registry_of_admin(cluster)
         with explained():
             client = cluster.registry() if place is None else FoundRegistry(place, self.timeout_s, cluster.access)
         if client is None:
             raise usage("the brokers name no schema registry; name that of this cluster with --registry, or in its context")
         return client
+
+    def _registry_of_admin(self, cluster: ClusterHandle) -> Place | None:
+        """Return None for the local registry. That is allowed for a node of the local cluster that is too old to name its own."""
+        from cli.ctl.defaults import check_admin_address
+
+        place = self.admin().registry()
+        if place is None and cluster.registry_rules.is_local:
+            check_admin_address(self._admin, _fingerprint_of_brokers(cluster), self.timeout_s)
+        return place
 
     def settings(self) -> dict[str, str | None]:
         """The flags for brokers and registry, completed from the context or CHRONIK_URL."""
@@ -252,6 +285,14 @@ class Session:
             raise usage("this needs a confirmation; repeat it with --yes")
         if not typer.confirm(shown(question, sys.stderr), err=True):
             raise CommandError(Exit.FAILED, "nothing was changed")
+
+
+def _fingerprint_of_brokers(cluster: ClusterHandle) -> str:
+    """Read the id from the metadata, which brokers of any release have."""
+    from raft.core.cluster_id import fingerprint
+
+    with explained(), cluster.client() as client:
+        return fingerprint(client.metadata([]).cluster_id or "")
 
 
 def _parameter(name: str, annotation: Any, default: Any) -> inspect.Parameter:
@@ -310,11 +351,32 @@ def session_of(
         given = for_commands(flags, typed, on_warning, is_on_node=bool(note))
     is_for_admin_port = needed_address(flags) == "admin" and "admin" in given
     has_named_brokers = "servers" in given and not is_for_admin_port
+    doubt = _doubt_of(flags, typed, given, is_on_node=bool(note))
     if "admin" in given:
         note = {}
     given = completed(given, note)
+    if needed_address(flags) == "registry" and not given.keys() & {"servers", "registry"} and os.environ.get(ADMIN_VARIABLE):
+        given["admin"] = os.environ[ADMIN_VARIABLE]  # it names its node's registry
     access = {parameter.name: given.pop(parameter.name) for parameter in _ACCESS if parameter.name in given}
-    return Session(**given, access=access, formats=formats, note=note, has_named_brokers=has_named_brokers)
+    return Session(**given, access=access, formats=formats, note=note, has_named_brokers=has_named_brokers, doubt=doubt)
+
+
+def _doubt_of(flags: Mapping[str, Any], typed: Collection[str], given: Mapping[str, Any], is_on_node: bool) -> Doubt | None:
+    """Return what must be compared with the default cluster, if the command uses that. `given`: the result of `for_commands`."""
+    from chronik._cluster.commands import means_own_node, needed_address
+    from chronik._cluster.sources import URL
+
+    needed = needed_address(flags)
+    admin = given.get("admin") or os.environ.get(ADMIN_VARIABLE)
+    if needed == "servers" and "servers" not in given and admin:
+        from cli.ctl.defaults import check_admin_address
+
+        return Doubt(needed, partial(check_admin_address, admin))
+    if needed and is_on_node and os.environ.get(URL) and means_own_node(flags, typed, given):
+        from cli.ctl.defaults import check_url
+
+        return Doubt(needed, check_url)
+    return None
 
 
 def command(

@@ -105,10 +105,10 @@ def _place(urls: list[tuple[Told, str]]) -> Place | None:
 def _hosts(named: str, bound: str) -> list[str]:
     """Return the hosts to try. A port that is bound to loopback is there only on the node's own machine."""
     is_only_on_loopback = bound != named and is_loopback(bound)
-    return [named, bound] if is_only_on_loopback and _is_this_machine(named) else [named]
+    return [named, bound] if is_only_on_loopback and is_this_machine(named) else [named]
 
 
-def _is_this_machine(host: str) -> bool:
+def is_this_machine(host: str) -> bool:
     with suppress(OSError):
         family, kind, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:
@@ -129,7 +129,7 @@ def _ask_all(settings: Mapping[str, Any], timeout_s: float) -> list[Told]:
 
     def ask(broker: Address) -> None:
         try:
-            results.put(_ask(broker, access, timeout_s))
+            results.put(ask_broker(broker, access, timeout_s))
         except Exception as error:  # noqa: BLE001 - the waiting thread raises it
             results.put(error)
 
@@ -158,7 +158,8 @@ def _collect(results: SimpleQueue[Told | Exception], count: int) -> list[Told]:
     raise NoBrokerError(f"no broker can be reached ({'; '.join(sorted(map(str, errors)))})", cause)
 
 
-def _ask(broker: Address, access: Access, timeout_s: float) -> Told:
+def ask_broker(broker: Address, access: Access, timeout_s: float) -> Told:
+    """Return what one broker tells without a login. Raises ClientError."""
     request = ApiVersionsRequest(client_software_name="chronik", client_software_version="unknown", include_urls=True)
     try:
         connection = Connection(broker.host, broker.port, timeout_s, access=access)

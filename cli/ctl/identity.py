@@ -47,10 +47,7 @@ class _Checked(HTTPConnection):
             raise
 
     def _check(self) -> None:
-        try:
-            shown = _identity(self).fingerprint or _fingerprint_of_older_node(self)
-        except (HTTPException, ValueError, LookupError, TypeError):
-            shown = ""
+        shown = _fingerprint(self)
         if shown and shown != self.expected:
             raise OSError("it belongs to another cluster")
         if not shown or self.sock is None:
@@ -76,6 +73,19 @@ def read_identity(host: str, port: int, timeout_s: float, tls: SSLContext | None
         return _identity(connection, prefix)
 
 
+def read_fingerprint(host: str, port: int, timeout_s: float, tls: SSLContext | None, prefix: str) -> str:
+    """Ask an admin port of any release for its cluster; "" if it shows none. Raises OSError."""
+    with closing(connection_to(host, port, timeout_s, tls)) as connection:
+        return _fingerprint(connection, prefix)
+
+
+def _fingerprint(connection: HTTPConnection, prefix: str = "") -> str:
+    try:
+        return _identity(connection, prefix).fingerprint or _fingerprint_of_older_node(connection, prefix)
+    except (HTTPException, ValueError, LookupError, TypeError):
+        return ""
+
+
 def _identity(connection: HTTPConnection, prefix: str = "") -> Identity:
     connection.request("GET", prefix + PROBE)
     response = connection.getresponse()
@@ -84,8 +94,8 @@ def _identity(connection: HTTPConnection, prefix: str = "") -> Identity:
     return Identity(response.getheader(FINGERPRINT, ""), int(port) if port.isdecimal() else 0)
 
 
-def _fingerprint_of_older_node(connection: HTTPConnection) -> str:
+def _fingerprint_of_older_node(connection: HTTPConnection, prefix: str) -> str:
     """Read the id itself. During an upgrade, commands such as `top` also ask the nodes of the earlier release."""
-    connection.request("GET", "/admin/node/info")
+    connection.request("GET", prefix + "/admin/node/info")
     cluster_id = json.loads(connection.getresponse().read(BODY_BYTES_MAX))["cluster_id"]
     return fingerprint_of(cluster_id) if isinstance(cluster_id, str) else ""

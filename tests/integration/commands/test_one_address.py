@@ -7,13 +7,16 @@ import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from typer.testing import CliRunner
 
 from cli.certificates import folder
 from cli.ctl.admin import Admin
+from cli.ctl.app import app
+from cli.ctl.command import LOCAL_ADMIN, LOCAL_CLUSTER, Session
 from cli.ctl.exits import CommandError, Exit
 from cli.ctl.identity import Place
 from raft.core.cluster_id import fingerprint
-from tests.integration.support.commands import kraft_ctl
+from tests.integration.support.commands import addresses, kraft_ctl
 from tests.integration.support.older import LAST_RELEASE, older_version
 from tests.support.processes import ProcessCluster, wait_until
 from tools.harness.ports import free_base, free_ports
@@ -183,3 +186,59 @@ def test_the_last_release_needs_the_flag_and_can_show_its_cluster(tmp_path):
         run(f"user create ann --admin 127.0.0.1:{node.admin}", CHRONIK_URL=cluster.bootstrap)
         own = fingerprint(json.loads(node.get("/admin/node/info")[1])["cluster_id"])
         assert Admin(lambda _: Place(f"127.0.0.1:{node.admin}", own), 60).get("/admin/users")[0]["name"] == "ann"
+
+
+@pytest.fixture
+def by_default(first, monkeypatch):
+    """Makes `first` the default cluster. Returns a function that runs a command in this process."""
+    node = first.nodes[1]
+    admin = f"127.0.0.1:{node.admin}"
+    registry = f"127.0.0.1:{node.environment['CHRONIK_SCHEMA_REGISTRY_PORT']}"
+    replaced = {LOCAL_CLUSTER: first.bootstrap, LOCAL_ADMIN: admin}
+    monkeypatch.setattr(Session.__init__, "__defaults__", tuple(replaced.get(str(one), one) for one in Session.__init__.__defaults__))
+    monkeypatch.setattr("cli.ctl.command.LOCAL_ADMIN", admin)
+    monkeypatch.setattr("cli.ctl.defaults.LOCAL_ADMIN", admin)
+    monkeypatch.setattr("chronik._cluster.handle.LOCAL_CLUSTER", first.bootstrap)
+    monkeypatch.setattr("chronik._cluster.handle.LOCAL_REGISTRY", registry)
+
+    def invoke(line, code=0, **variables):
+        done = CliRunner().invoke(app, f"{line} --timeout 60", input=PASSWORD, env=addresses(None) | variables, catch_exceptions=False)
+        assert done.exit_code == code, done.output
+        return done.output
+
+    return invoke
+
+
+def test_an_admin_address_alone_changes_no_other_cluster(first, second, by_default, tmp_path):
+    (closed,) = free_ports(1)
+    other = f"127.0.0.1:{second.nodes[1].admin}"
+    by_default("topic create kept")
+    assert "belongs to another cluster" in by_default("topic delete kept --yes", Exit.USAGE, CHRONIKCTL_ADMIN=other)
+    assert "does not show" in by_default("topic delete kept --yes", Exit.USAGE, CHRONIKCTL_ADMIN=f"127.0.0.1:{closed}")
+    assert "deleted" in by_default("topic delete kept --yes", CHRONIKCTL_ADMIN=f"127.0.0.1:{closed},127.0.0.1:{first.nodes[2].admin}")
+    (tmp_path / "count.avsc").write_text('"int"')
+    by_default(f"schema register counts-value {tmp_path / 'count.avsc'}", CHRONIKCTL_ADMIN=other)
+    assert "counts-value" in run(f"schema list -b {second.bootstrap}")
+    assert "counts-value" not in by_default("schema list")
+
+
+@pytest.mark.parametrize("has_variable", [False, True])
+def test_a_container_is_not_changed_while_the_url_names_another_cluster(first, second, by_default, monkeypatch, has_variable):
+    monkeypatch.setattr("cli.local_node.read_note", lambda: {"own_host": "node1"})
+    if has_variable:
+        monkeypatch.setenv("CHRONIKCTL_BOOTSTRAP_SERVERS", first.bootstrap)
+    name = f"inside-{has_variable}"
+    changes = (f"topic create {name}", f"user create {name}")
+    for line in (*changes, "schema delete unknown --yes"):
+        assert "names another cluster" in by_default(line, Exit.USAGE, CHRONIK_URL=second.bootstrap)
+    assert name not in by_default("user list", CHRONIK_URL=second.bootstrap)
+    for line in changes:
+        assert "created" in by_default(line, CHRONIK_URL=f"chronik://shop:secret@127.0.0.1:{first.nodes[2].kafka}")
+        assert "created" in by_default(f"{line} -b {second.bootstrap}", CHRONIK_URL=second.bootstrap)
+
+
+def test_a_container_is_not_changed_while_another_machine_in_the_url_is_down(by_default, monkeypatch):
+    (closed,) = free_ports(1)
+    monkeypatch.setattr("cli.local_node.read_note", lambda: {"own_host": "node1"})
+    monkeypatch.setattr("cli.ctl.defaults.is_this_machine", lambda _: False)
+    assert "does not show" in by_default("user create carl", Exit.USAGE, CHRONIK_URL=f"127.0.0.1:{closed}")
