@@ -254,6 +254,15 @@ class Admin:
         """Request a change and return its result. Raises CommandError with the node's message if it refuses."""
         return checked(self.ask(path, body))
 
+    def health(self) -> dict[str, Any]:
+        """Return the node's report, which has the HTTP status 503 if it is bad. Raises CommandError if the node refuses to give it."""
+        reply = self.ask("/health")
+        is_report = isinstance(reply.data, dict) and "status" in reply.data
+        if not is_report:
+            checked(reply)
+            raise CommandError(Exit.UNREACHABLE, f"{self.url} gave no report of health; is it the admin port of a node?")
+        return dict(reply.data)
+
     def metrics(self) -> Metrics:
         """All values of /metrics."""
         found: dict[str, dict[str, float]] = {}

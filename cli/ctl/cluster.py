@@ -91,7 +91,7 @@ def _code(found: Mapping[str, Any]) -> Exit:
 
 def health(session: Session, wait: WaitFlag = None) -> Answer:
     """Show health with reasons. Exit code 1 unless the cluster is healthy."""
-    found = _wait_for(session, wait, lambda: session.admin().ask("/health").data)
+    found = _wait_for(session, wait, lambda: session.admin().health())
     return Answer(found, [found["status"], *message_lines(found), *_notice_lines(found)], _code(found))
 
 

@@ -59,6 +59,12 @@ def test_waits_until_the_cluster_is_healthy(node: Node, pauses_of_20_s: None) ->
     assert run(node, "health", "--wait", "wealthy")[0] == Exit.USAGE
 
 
+@pytest.mark.parametrize(("status", "code"), [(401, Exit.DENIED), (403, Exit.DENIED), (503, Exit.FAILED)])
+def test_health_prints_a_refusal(node: Node, status: int, code: Exit) -> None:
+    node.responses["/health"] = [(status, {"error": "refused", "message": "not for you", "hint": "ask for the right"})]
+    assert run(node, "health") == (code, "error: not for you; ask for the right\n")
+
+
 def test_status_waits_for_a_silent_node(node: Node, pauses_of_20_s: None) -> None:
     node.responses["/admin/cluster"] = [(200, JUST_SILENT), (200, CLUSTER), (200, WELL)]
     code, text = run(node, "status", "--wait", "healthy", "--timeout", "60")
