@@ -59,8 +59,9 @@ def every(
             function
         )
         rules[handlers.declared[-1]] = rule
+        level = "" if log.hasHandlers() else "warning: "  # imports run before the log is set up, and Python then prints the bare text
         for doubt in rule.doubts:
-            log.warning("check the rule %s of schedule %s: %s", rule.text, queue.removeprefix(PREFIX), doubt)
+            log.warning("%scheck the rule %s of schedule %s: %s", level, rule.text, queue.removeprefix(PREFIX), doubt)
         return function
 
     return cast("Decorator[datetime]", declare)

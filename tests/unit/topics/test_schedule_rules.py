@@ -1,6 +1,7 @@
 """The calendars of schedules, and what `every` refuses."""
 
 import random
+import subprocess
 import sys
 import zoneinfo
 from datetime import UTC, datetime, timedelta
@@ -254,3 +255,9 @@ def test_only_cron_needs_its_library_and_only_zones_their_database(monkeypatch):
     chronik.every(timedelta(hours=1))
     with pytest.raises(ModuleNotFoundError, match=r"extra chronik\[schedules\]"):
         chronik.every("0 3 * * *")
+
+
+def test_a_doubt_is_called_a_warning_before_the_log_is_set_up():
+    program = "import chronik; chronik.every('*/90 * * * *', name='report')(lambda due: None)"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stderr.startswith("warning: check the rule */90")
