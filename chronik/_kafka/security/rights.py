@@ -12,6 +12,8 @@ from chronik._kafka.errors import ErrorCode
 
 UNKNOWN_USER = "USER"
 """The placeholder for a user whose name only the broker knows: that of a token or a certificate."""
+UNKNOWN_TOPIC = "TOPIC"
+"""The placeholder for a topic whose name the broker hides."""
 
 
 class Right(NamedTuple):
@@ -32,6 +34,11 @@ def on_group(name: str, *operations: str) -> Right:
 
 def on_cluster(*operations: str) -> Right:
     return Right(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, ("--cluster",), operations)
+
+
+def for_producer_id(topic: str) -> Right:
+    """Return the right to write a topic. It includes that to get a producer id, which is refused in the name of the cluster."""
+    return on_topic(topic, "write")._replace(refusal=ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
 
 
 class Needs(NamedTuple):

@@ -177,10 +177,12 @@ def follow_the_advice(kafka, folder, attempt):
         ("consume orders --group 'night shift'", "read --group 'night shift'"),
         ("topic delete orders --yes", "delete --topic orders"),
         ("acl list", "describe --cluster"),
+        ("produce orders shop.txt", "write --topic orders"),
     ],
 )
 def test_the_printed_commands_grant_what_a_command_lacks(kafka, tmp_path, words, last):
     kafka.produce("orders", "first")
+    (tmp_path / "shop.txt").write_text("one\n")
 
     def attempt():
         status, output = run(kafka, tmp_path, "app", *CHRONIK, *shlex.split(words))
@@ -206,3 +208,22 @@ def test_the_printed_commands_start_a_sender_and_a_handler(kafka, tmp_path):
 
     assert follow_the_advice(kafka, tmp_path, send)
     assert follow_the_advice(kafka, tmp_path, handle)
+
+
+def test_the_printed_commands_let_a_celery_caller_in(kafka, tmp_path):
+    (tmp_path / "shop.py").write_text(CELERY)
+
+    def call():
+        status, output = run(kafka, tmp_path, "app", *CALL)
+        return output if status else None
+
+    assert "chronik acl add app --operation write --topic celery.celery" in follow_the_advice(kafka, tmp_path, call)
+
+
+def test_a_hidden_topic_of_a_queue_gets_a_placeholder(kafka, tmp_path):
+    (tmp_path / "shop.py").write_text(HANDLER)
+    kafka.produce("orders", "first")
+    kafka.allow("app", "describe", group="billing")
+    with working(kafka, tmp_path, "admin", RUN, "billed first"):
+        _, output = run(kafka, tmp_path, "app", *CHRONIK, "jobs", "billing")
+    assert "`chronik acl add app --operation describe --topic TOPIC`" in output

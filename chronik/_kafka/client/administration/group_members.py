@@ -12,7 +12,7 @@ from chronik._kafka.client.errors import check
 from chronik._kafka.client.partitions import TopicPartition
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated import consumer_group_describe, describe_groups, metadata, share_group_describe, streams_group_describe
-from chronik._kafka.security.rights import on_group
+from chronik._kafka.security.rights import UNKNOWN_TOPIC, Needs, on_group, on_topic
 
 Row = dict[str, Any]
 
@@ -49,9 +49,14 @@ def _member(member: Any, instance: str | None, protocol: str, tps: Iterable[Topi
     }
 
 
+def _needs(coordinator: Connection, group: str) -> Needs:
+    """A broker also refuses a group whose members read a topic that the user may not describe."""
+    return coordinator.access.needs(on_group(group, "describe"), on_topic(UNKNOWN_TOPIC, "describe"))
+
+
 def _classic(coordinator: Connection, group: str) -> Row | None:
     found = coordinator.ask(describe_groups.DescribeGroupsRequest(groups=[group]), describe_groups.DescribeGroupsResponse, DEAD_VERSION).groups[0]
-    check(found.error_code, f"group {group}", found.error_message, coordinator.access.needs(on_group(group, "describe")))
+    check(found.error_code, f"group {group}", found.error_message, _needs(coordinator, group))
     if found.group_state == "Dead":
         return None
     members = [_member(one, one.group_instance_id, "classic", read_assignment(one.member_assignment)) for one in found.members]
@@ -63,7 +68,7 @@ def _consumer(coordinator: Connection, group: str) -> Row | None:
     found = coordinator.ask(request, consumer_group_describe.ConsumerGroupDescribeResponse).groups[0]
     if found.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
         return None
-    check(found.error_code, f"group {group}", found.error_message, coordinator.access.needs(on_group(group, "describe")))
+    check(found.error_code, f"group {group}", found.error_message, _needs(coordinator, group))
     members = [_member(one, one.instance_id, "consumer" if one.member_type else "classic", _places(one.assignment)) for one in found.members]
     return {"state": found.group_state, "type": "consumer", "assignor": found.assignor_name, "members": members}
 
@@ -73,7 +78,7 @@ def _share(coordinator: Connection, group: str) -> Row | None:
     found = coordinator.ask(request, share_group_describe.ShareGroupDescribeResponse).groups[0]
     if found.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
         return None
-    check(found.error_code, f"group {group}", found.error_message, coordinator.access.needs(on_group(group, "describe")))
+    check(found.error_code, f"group {group}", found.error_message, _needs(coordinator, group))
     members = [_member(one, None, "share", _places(one.assignment)) for one in found.members]
     return {"state": found.group_state, "type": "share", "assignor": found.assignor_name, "members": members}
 
@@ -84,7 +89,7 @@ def _streams(coordinator: Connection, group: str) -> Row | None:
     found = coordinator.ask(request, streams_group_describe.StreamsGroupDescribeResponse).groups[0]
     if found.error_code in (ErrorCode.GROUP_ID_NOT_FOUND, ErrorCode.UNSUPPORTED_VERSION):
         return None
-    check(found.error_code, f"group {group}", found.error_message, coordinator.access.needs(on_group(group, "describe")))
+    check(found.error_code, f"group {group}", found.error_message, _needs(coordinator, group))
     inputs = _task_inputs(coordinator, (found.topology.subtopologies or []) if found.topology is not None else [])
     members = []
     for one in found.members:

@@ -7,7 +7,7 @@ A thread starts when it has work, and ends when it has had none for `IDLE_S`.
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from chronik._clock import monotonic
@@ -17,7 +17,7 @@ from chronik._kafka.client.connection.metadata import TopicMetadata
 from chronik._kafka.client.errors import Cause, ClientError, InvalidResponseError, LeaderRefusedError, RefusedError, refusal
 from chronik._kafka.client.producing.clocks import maybe_check_clock
 from chronik._kafka.client.producing.delivery import Delivery
-from chronik._kafka.client.producing.identity import Epochs
+from chronik._kafka.client.producing.identity import Epochs, Identity
 from chronik._kafka.client.producing.options import ProducerOptions
 from chronik._kafka.client.producing.partition_queue import Batch, PartitionQueue, size_of
 from chronik._kafka.client.producing.request import EncodedBatch, produce
@@ -25,7 +25,7 @@ from chronik._kafka.client.producing.topic_queue import DOUBT_S, TopicQueue
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.produce import PartitionProduceResponse
 from chronik._kafka.records.builder import build_batch
-from chronik._kafka.security.rights import Needs, on_topic
+from chronik._kafka.security.rights import Needs, for_producer_id, on_topic
 
 REQUEST_BYTES = 8 << 20
 """No further batch is added to a request of this size."""
@@ -290,10 +290,20 @@ class Sender:
             if has_usable_topic:
                 maybe_check_clock(client)
             if has_usable_topic and self._epochs.upcoming is None:
-                self._epochs.begin(self._options.new_identity(client), client.cluster_id)
+                self._epochs.begin(self._new_identity(client, found.values()), client.cluster_id)
         except Exception as error:  # noqa: BLE001 - the callers get it
             return error
         return {name: self._maybe_create(client, topic) for name, topic in found.items()}
+
+    def _new_identity(self, client: Client, topics: Iterable[TopicMetadata]) -> Identity:
+        """A broker refuses a producer id to a user who may write no topic, so the refusal names the right to write these."""
+        try:
+            return self._options.new_identity(client)
+        except RefusedError as error:
+            if error.code != ErrorCode.CLUSTER_AUTHORIZATION_FAILED:
+                raise
+            rights = [for_producer_id(topic.name) for topic in topics if not topic.error_code]
+            raise RefusedError(error.what, error.code, error.message, needs=client.access.needs(*rights)) from None
 
     def _maybe_create(self, client: Client, topic: TopicMetadata) -> TopicMetadata | Exception:
         """A topic that was requested has no leader yet."""
