@@ -110,6 +110,13 @@ class Engine:
         self._may_have_tables = False
         self._begin()
 
+    def skip_damaged_batches(self) -> None:
+        """Let queries go on after a damaged batch. Only for a caller that acts on `has_hidden_misfits`."""
+        self._link.on_damage = self._leave_out
+
+    def _leave_out(self, text: str) -> None:
+        self._report.leave_out(text)
+
     def _begin(self) -> None:
         self._report = Report(self._warn)
         self._names: list[str] | None = None
@@ -341,7 +348,7 @@ class Engine:
         return self._report.misfits()
 
     def has_hidden_misfits(self) -> bool:
-        """Whether the last query met records that do not fit, and did not look at `_error` or `_raw`."""
+        """Whether the last query skipped a damaged batch, or met records that do not fit and did not look at `_error` or `_raw`."""
         return self._report.has_hidden_misfits
 
     def warnings(self) -> list[str]:

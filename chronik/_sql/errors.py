@@ -33,6 +33,14 @@ class GapError(SqlError):
         self.args = (text,)
 
 
+class DamageError(SqlError):
+    """A batch of records cannot be unpacked. Its `kind` is "failed"."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__("failed", text)
+        self.args = (text,)
+
+
 class WriteError(SqlError):
     """`write_topic` has failed while it sent. `stored` and `unknown` are ranges of rows, counted from 0; no other row is in the topic.
 

@@ -24,6 +24,8 @@ class Link:
     def __init__(self, source: Source, patience_s: float = PATIENCE_S) -> None:
         self.source = source
         self.patience_s = patience_s
+        self.on_damage: Callable[[str], None] | None = None
+        """A function that is told of each damaged batch, which scans then leave out. Without one, they fail."""
         self.stopped = threading.Event()
         self._calling = threading.Lock()
         self._counting = threading.Lock()

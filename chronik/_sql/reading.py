@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from time import monotonic
 
-from chronik._sql.errors import SqlError, overtaken
+from chronik._sql.errors import DamageError, SqlError, overtaken
 from chronik._sql.link import Link
 from chronik._sql.records import BatchError, Chunk, Records, split_batches
 from chronik._sql.source import Piece, Topic
@@ -31,20 +32,38 @@ Seek = Callable[[int, range], range]
 
 def read(link: Link, topic: Topic, spans: Mapping[int, range], seek: Seek | None = None, counted: bool = False) -> Iterator[Records]:
     """Yield the records of `spans`, each partition in its order. No chunk is empty. `counted`: as progress of the query."""
+
+    def on_damage(error: BatchError) -> None:
+        if link.on_damage is None:
+            raise DamageError(f"{topic.name}: {error}") from None
+        link.on_damage(f"{topic.name}: {error}. Its records are left out")
+
+    chunks = _chunks(link, _pieces(link, topic, spans, seek, counted), on_damage)
     try:
-        yield from filter(None, map(Chunk.unpack, _chunks(link, _pieces(link, topic, spans, seek, counted))))
+        yield from filter(None, map(partial(_unpacked, on_damage=on_damage), chunks))
     except BatchError as error:
         raise SqlError("failed", f"{topic.name}: {error}") from None
 
 
-def _chunks(link: Link, pieces: Iterator[tuple[Piece, range]]) -> Iterator[Chunk]:
+def _unpacked(chunk: Chunk, on_damage: Callable[[BatchError], None]) -> Records | None:
+    try:
+        return chunk.unpack()
+    except BatchError:
+        chunk.drop_damaged(on_damage)
+    return chunk.unpack() if chunk.count else None
+
+
+def _chunks(link: Link, pieces: Iterator[tuple[Piece, range]], on_damage: Callable[[BatchError], None]) -> Iterator[Chunk]:
     chunk = Chunk()
     records_max = FIRST_CHUNK_RECORDS
     for piece, span in pieces:
         for batch in split_batches(piece.batches):
             if int.from_bytes(batch[:8]) >= span.stop:
                 break
-            chunk.add(piece.partition, batch, span.start, span.stop)
+            try:
+                chunk.add(piece.partition, batch, span.start, span.stop)
+            except BatchError as error:
+                on_damage(error)
             if chunk.count >= records_max or chunk.size_bytes >= CHUNK_BYTES_MAX:
                 link.check_not_stopped()
                 yield chunk

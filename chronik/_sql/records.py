@@ -7,7 +7,7 @@ Python only finds where each record begins. Arrow then reads each field of all r
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from itertools import accumulate
 from typing import NamedTuple
@@ -147,12 +147,23 @@ class Chunk:
         try:
             return _unpack(self._batches)
         except _DAMAGE:
-            for one in self._batches:
-                try:
-                    _unpack([one])
-                except _DAMAGE:
-                    raise _damaged(one.partition, one.base_offset, one.last_offset, "its records do not match their lengths") from None
+            self.drop_damaged(_raise)
             raise
+
+    def drop_damaged(self, on_damage: Callable[[BatchError], None]) -> None:
+        """Remove and report the batches that cannot be unpacked. It tries each alone, so call it only after `unpack` has failed."""
+        for one in list(self._batches):
+            try:
+                _unpack([one])
+            except _DAMAGE:
+                on_damage(_damaged(one.partition, one.base_offset, one.last_offset, "its records do not match their lengths"))
+                self._batches.remove(one)
+                self.count -= one.records
+                self.size_bytes -= len(one.data)
+
+
+def _raise(error: BatchError) -> None:
+    raise error from None
 
 
 def _damaged(partition: int, base_offset: int, last_offset: int, why: object) -> BatchError:

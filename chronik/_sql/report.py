@@ -38,6 +38,12 @@ class Report:
         if self._warn is not None:
             self._warn(text)
 
+    def leave_out(self, text: str) -> None:
+        """Note records that have no row at all."""
+        with self._lock:
+            self.has_hidden_misfits = True
+        self.note(text)
+
     def count(self, misfits: Misfits, is_hidden: bool, is_first: bool) -> None:
         """`misfits`: all of one scan so far. A query may scan a topic several times; the scan with the most counts."""
         with self._lock:

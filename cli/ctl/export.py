@@ -14,7 +14,7 @@ INTERVAL = "30s"
 _STORAGE_HELP = "A setting of the object store, as name=value: aws_endpoint_url=http://minio:9000. Variables such as AWS_ACCESS_KEY_ID act, too."
 _UPSERT_HELP = "Keep one row for each key, with its newest record. Tombstones and the deletes of Debezium remove the row."
 _REBUILD_HELP = "First write the table again from its own rows, with columns that hold them all, and with --type and --partition-by."
-_SKIP_HELP = "Go on although records were deleted before their export, or the topic was created again or restored."
+_SKIP_HELP = "Go on although records are damaged or were deleted before their export, or the topic was created again or restored."
 
 
 def add_to(app: typer.Typer) -> None:

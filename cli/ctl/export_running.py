@@ -15,7 +15,7 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.errors import ClientError
 from chronik._kafka.client.retries import Backoff
 from chronik._sql.connecting import PATIENCE_TIMEOUTS
-from chronik._sql.errors import GapError, SqlError
+from chronik._sql.errors import DamageError, GapError, SqlError
 from chronik._sql.export import layout
 from chronik._sql.export.delta import Lake, StorageError
 from chronik._sql.export.rounds import Export
@@ -64,6 +64,8 @@ def run(session: Session, plan: Plan) -> Answer:
             runner.run()
         except GapError as error:
             raise CommandError(Exit.FAILED, f"{error}. {_GAP_ADVICE}") from None
+        except DamageError as error:
+            raise CommandError(Exit.FAILED, f"{error}. To go on without its records, run the export once with --skip-gap") from None
         except SqlError as error:
             raise command_error(error) from None
     return runner.answer()

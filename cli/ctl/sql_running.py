@@ -32,6 +32,7 @@ def run_statements(engine: Engine, text: str, output_format: str) -> Exit:
         raise usage("the query is not UTF-8 text") from None
     if not statements:
         raise usage("the query is empty; write one, such as: from orders limit 10")
+    engine.skip_damaged_batches()
     code = Exit.OK
     for statement in statements:
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 
 from chronik._sql import reading
 from chronik._sql.errors import GapError, SqlError
@@ -53,6 +53,7 @@ class Export:
         self._on_holes = on_holes
         self._window = Window(since_ms)
         self._skips_gap = skips_gap
+        link.on_damage = cache(warn) if skips_gap else None  # the sample and the copy meet the same batch
         self._hints = hints or {}
         self._has_just_committed = False
         self._commits_until_merge = 1
@@ -64,6 +65,7 @@ class Export:
         if not (has_just_committed and self._try_quick_round()):
             self._round_from_table()
         self._skips_gap = False
+        self._link.on_damage = None
 
     def rebuild(self) -> None:
         """Write the table again, with the columns that hold all its rows. Raises SqlError."""

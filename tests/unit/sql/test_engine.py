@@ -3,9 +3,11 @@
 import tomllib
 from pathlib import Path
 
+import crc32c
 import pytest
 
 from chronik import _extras
+from chronik._kafka.records.batch import CRC_START, HEADER_BYTES
 from chronik._kafka.records.reader import Record
 from chronik._sql.errors import SqlError
 from chronik._sql.names import is_complete, split_statements
@@ -142,6 +144,29 @@ def test_a_damaged_batch_is_an_error_that_names_it(long):
     batches[150] = next_offset, batch[:-5] + b"?" + batch[-4:], records
     with pytest.raises(SqlError, match="t: the batch with the offsets 15000 to 15099 of partition 0 cannot be read: its checksum"):
         long.rows("select count(*) from t")
+
+
+def test_damaged_batches_can_be_skipped_and_are_named(long):
+    batches = long.partitions["t"][0].batches
+    ((whole,),) = long.rows("select count(*) from t")
+    for number in (0, 150):
+        next_offset, batch, records = batches[number]
+        batches[number] = next_offset, batch[:-5] + b"?" + batch[-4:], records
+    next_offset, batch, records = batches[7]
+    batches[7] = next_offset, with_one_record_more(batch), records
+    engine = long.engine()
+    engine.skip_damaged_batches()
+    with engine.running():
+        assert engine.connection.sql(engine.prepare("select count(*) from t")).fetchall() == [(whole - 300,)]
+    assert engine.has_hidden_misfits()
+    assert sorted(text.split()[6] for text in engine.warnings()) == ["0", "15000", "700"]
+
+
+def with_one_record_more(batch):
+    """Return a batch with a right checksum, whose header announces a record that it lacks."""
+    count = int.from_bytes(batch[HEADER_BYTES - 4 : HEADER_BYTES]) + 1
+    checked = batch[CRC_START : HEADER_BYTES - 4] + count.to_bytes(4) + batch[HEADER_BYTES:]
+    return batch[: CRC_START - 4] + crc32c.crc32c(checked).to_bytes(4) + checked
 
 
 def test_stop_ends_a_query_and_the_next_one_runs(long):

@@ -14,7 +14,7 @@ from obstore.store import LocalStore
 
 from chronik._kafka.records.reader import Record
 from chronik._sql import reading
-from chronik._sql.errors import GapError, SqlError
+from chronik._sql.errors import DamageError, GapError, SqlError
 from chronik._sql.export import files, rounds
 from chronik._sql.export.files import merge_target
 from chronik._sql.position import Position
@@ -200,6 +200,18 @@ def test_records_that_are_deleted_during_a_round_are_a_gap(scene):
 def produce_singly(source, numbers):
     for n in numbers:
         source.produce("t", {"n": n})
+
+
+def test_a_damaged_batch_stops_the_export_until_it_is_skipped(scene):
+    produce_singly(scene.source, range(3))
+    batches = scene.source.partitions["t"][0].batches
+    next_offset, batch, records = batches[1]
+    batches[1] = next_offset, batch[:-2] + b"?" + batch[-1:], records
+    with pytest.raises(DamageError, match="offsets 1 to 1 of partition 0"):
+        scene.export()
+    scene.export(skips_gap=True)
+    scene.export({"n": 3})
+    assert (scene.rows("n"), len(scene.warnings)) == ([0, 2, 3], 1)
 
 
 def test_thinned_records_are_a_gap(scene):
