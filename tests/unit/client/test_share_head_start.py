@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from chronik._kafka.client.connection.login import Access
 from chronik._kafka.client.retries import Backoff
 from chronik._kafka.client.sharing import pump as share_pump
 from chronik._kafka.client.sharing import session as share_session
@@ -35,7 +36,8 @@ class Scene:
         self.holdings.prefetch = PREFETCH
         self.holdings.topics = frozenset(["jobs"])
         self.errors = Backoff(ERROR_GAP_S)
-        self.connection = SimpleNamespace(node=1, is_silent=False, idle_wait_s_max=inf, silence_s=lambda _: 0.0)
+        background = SimpleNamespace(access=Access())
+        self.connection = SimpleNamespace(node=1, is_silent=False, idle_wait_s_max=inf, silence_s=lambda _: 0.0, background=background)
         self._channel = SimpleNamespace(is_ready=True, error=None, responses=deque(), send=self._send, connection=self.connection)
         leaders = {SOURCE: SimpleNamespace(node=1)}
         self.membership = Mock(changes=0, due_s=inf, leaders=leaders, readable={SOURCE.topic_id}, replaced=set(), is_failing=False)
