@@ -100,13 +100,23 @@ class LiveFeed:
         await self._gateway.stop()
 
 
+def _with_fonts(style: str) -> str:
+    """Put the fonts into the style sheet, because the page must also work when the console, which serves them, is off."""
+    for font in _BUILT.glob("*.woff2"):
+        style = style.replace(f"./{font.name}", f"data:font/woff2;base64,{b64encode(font.read_bytes()).decode()}")
+    return style
+
+
 def page_routes() -> APIRouter:
     """The page that shows the feed in a browser, built from web/src/live. It contains no data; its WebSocket has the access checks."""
     style, script = ((_BUILT / name).read_text("utf-8") for name in ("console.css", "live.js"))
-    text = f'{_HEAD}<style>{style}</style><script type="module">{script}</script>'
+    text = f'{_HEAD}<style>{_with_fonts(style)}</style><script type="module">{script}</script>'
     digest = b64encode(sha256(script.encode()).digest()).decode()
     # Records are other people's text. Even if one got into the page as HTML, its scripts would not run.
-    policy = f"default-src 'none'; script-src 'sha256-{digest}'; style-src 'unsafe-inline'; connect-src 'self' ws: wss:; frame-ancestors 'none'"
+    policy = (
+        f"default-src 'none'; script-src 'sha256-{digest}'; style-src 'unsafe-inline'; font-src data:; "
+        "connect-src 'self' ws: wss:; frame-ancestors 'none'"
+    )
     routes = APIRouter()
 
     @routes.get(PATH, tags=["records"], response_class=Response)

@@ -13,6 +13,7 @@ from playwright.sync_api import Error, Page, expect, sync_playwright
 from tests.integration.support.clients import make_topic, produce, producer_of
 from tests.integration.support.commands import PASSWORD, kraft_ctl
 from tests.integration.support.feeds import local_token
+from tests.support.conditions import WAIT_S
 from tests.support.processes import ProcessCluster
 
 CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
@@ -22,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(CHROMIUM is None, reason="nee
 @pytest.fixture
 def page() -> Iterator[Page]:
     """A page on which no script may fail."""
-    expect.set_options(timeout=30_000)
+    expect.set_options(timeout=1000 * WAIT_S)
     errors: list[Error] = []
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=CHROMIUM) as browser:
         opened = browser.new_page(viewport={"width": 1000, "height": 680})
@@ -90,3 +91,8 @@ def test_the_page_asks_for_a_login(tmp_path: Path, page: Page) -> None:
             page.get_by_label("Password").fill(password)
             page.get_by_role("button", name="Log in").click()
         expect(page.locator("td.value")).to_contain_text("secret")
+
+
+def test_the_fonts_load_although_the_console_is_off(cluster: ProcessCluster, page: Page) -> None:
+    page.goto(f"http://127.0.0.1:{cluster.nodes[1].admin}/live")
+    assert page.evaluate("Promise.all([...document.fonts].map(font => font.load().then(() => font.family)))") == ["Inter", "JetBrains Mono"]
