@@ -17,7 +17,7 @@ from gateway.node import Refused
 
 routes = APIRouter()
 
-_PAGE_NAME = re.compile(r"(?:[\w-]+/)?[\w-]+\.md", re.ASCII)
+_PAGE_NAME = re.compile(r"(?:[\w-]{1,100}/)?[\w-]{1,100}\.md", re.ASCII)
 _COMMENT = re.compile(r"^<!--.*-->\n", re.MULTILINE)
 _FRAME = """<!doctype html>
 <html lang="en">

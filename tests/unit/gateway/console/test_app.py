@@ -111,7 +111,7 @@ def test_the_addresses_of_a_service_are_joined_by_protocol():
     ]
 
 
-@pytest.mark.parametrize("name", ["operations/missing.md", "../README.md", "conf.py", "operations/../../README.md"])
+@pytest.mark.parametrize("name", ["operations/missing.md", "../README.md", "conf.py", "operations/../../README.md", "a" * 300 + ".md"])
 def test_only_pages_of_the_manual_are_served(name):
     with pytest.raises(Refused, match="no such page"):
         runbooks.page(name)
