@@ -45,7 +45,7 @@ def shortened(reason: str, bytes_max: int = REASON_BYTES_MAX) -> str:
 
 
 class Verdict(IntEnum):
-    """Kafka's acknowledge types. GAP: the client has found no record at the offset. BEGIN, not in Kafka: RENEW, and the work has begun."""
+    """Kafka's acknowledge types. GAP: the client has found no job at the offset. BEGIN, not in Kafka: RENEW, and the work has begun."""
 
     GAP = 0
     ACCEPT = 1

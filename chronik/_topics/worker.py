@@ -390,7 +390,7 @@ class Worker:
         with own_sentry_scope():
             try:
                 if not await self.wants(job):
-                    consumer.settle(job, Verdict.ACCEPT)
+                    consumer.settle(job, Verdict.GAP)
                 elif job.delivery > self.handler.last_attempt and not _is_free_delivery(job):
                     raise Reject(CRASHES.last_words(place_of(self.handler, job)))
                 elif job.needs_begin:
@@ -451,7 +451,7 @@ class Worker:
             SUSPECTS_TURN.leave(call)
 
     async def wants(self, job: Job) -> bool:
-        """Whether the job is for the handler. If not, it is accepted without a call."""
+        """Whether the job is for the handler. If not, it is skipped, and does not count as done."""
         return not (job.record.headers and is_for_another_group(job.record, self.plan.name))
 
     async def begin(self, consumer: ShareConsumer, job: Job) -> None:

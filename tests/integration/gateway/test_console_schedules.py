@@ -1,5 +1,6 @@
 """An operator watches, starts and removes schedules in Chromium."""
 
+import json
 import signal
 
 import pytest
@@ -8,7 +9,7 @@ from playwright.sync_api import expect
 from chronik._kafka.client.administration import groups, topics
 from tests.integration.jobs.topics.support import CHRONIK, started
 from tests.integration.support.console import MARKS, opened
-from tests.integration.support.jobs import ENVIRONMENT, client_of
+from tests.integration.support.jobs import ENVIRONMENT, client_of, run
 from tests.support.conditions import WAIT_S
 from tests.support.processes import ProcessCluster, wait_until
 from tools.harness.browser import chromium
@@ -93,3 +94,19 @@ def test_schedules_are_shown_started_and_removed(tmp_path):
             assert topics.list_topics(client, internal=False) == [] and groups.all_groups(client)[0] == []
         assert (tmp_path / "log").read_text().count("leap has run") == 2
     assert cluster.surprises() == []
+
+
+def test_the_records_of_a_schedules_state_do_not_count_as_done(tmp_path):
+    (tmp_path / "reports.py").write_text(REPORTS)
+    with (
+        ProcessCluster(tmp_path / "cluster", 1, ENVIRONMENT) as cluster,
+        started(tmp_path, f"chronik://{cluster.bootstrap}", *CHRONIK, "run", "reports"),
+    ):
+
+        def partition():
+            return json.loads(cluster.nodes[1].get("/console/api/group?group=schedule.reports.leap")[1])["partitions"][0]
+
+        wait_until("the first state", lambda: partition()["offset"] == 1)
+        run(cluster, "schedules run reports.leap")
+        wait_until("the run, and the state with its success", lambda: partition()["offset"] == 3)
+        wait_until("one done job", lambda: partition()["jobs"]["done"] == 1 and partition()["jobs"]["locked"] == 0)
