@@ -61,6 +61,7 @@ class Intake:
                 ledger.admit(run, parks, settings.stores_endings)
         if not window.runs:
             ledger.end_offset = window.stop
+        self._count_overdue_retries(window)
         has_parked_few = ledger.waiting.parked > parked_before and ledger.change_count < RUNS_PER_STEP
         if self._count_unreadable(window) or parks or not (ledger.ready_count or has_parked_few):
             self._write()  # no acknowledgement will carry this progress
@@ -105,6 +106,12 @@ class Intake:
         if self._ledger.end_offset >= kept.end_offset:
             return runs
         return [run.part(first, stop) for run in runs for first, stop in kept.ranges(run.first, run.stop)]
+
+    def _count_overdue_retries(self, window: Window) -> None:
+        """The ledger counts the other retries itself, by the failure of their runs."""
+        while window.overdue_retries and window.overdue_retries[0] < self._ledger.end_offset:
+            window.overdue_retries.popleft()
+            self._ledger.repeated += 1
 
     def _count_unreadable(self, window: Window) -> bool:
         """Count the unreadable due times among the records that were just admitted. Return whether there are any."""

@@ -25,6 +25,8 @@ BATCHES_MAX = 2_000
 SEARCHED_BYTES_MAX = 16 << 20
 """A window ends early when it has this many batches, or after this many decompressed bytes."""
 OPENED_BYTES_MAX = 2 << 20
+OVERDUE_MS_MAX = 60_000
+"""A retry that has been due for longer says nothing about the present, so it does not count as a new failure."""
 _NAME = b"chronik.deliver."
 """Both `DELIVER_AT` and `DEDUPLICATION_HEADER` contain this, so that one search finds either."""
 _DEDUPLICATION_NAME = DEDUPLICATION_HEADER.encode()
@@ -45,6 +47,8 @@ class Window:
         """The due times of these offsets were ignored, for the reason given."""
         self.copies: deque[Copy] = deque()
         """These records of `runs` are resent dead letters."""
+        self.overdue_retries: deque[int] = deque()
+        """These offsets repeat a failed job, but were due when they were read. So their runs have no failure."""
         self.opened: dict[int, OpenBatch | None] = {}
         """These batches are open, by their place. None stands for one that cannot be read."""
         self.size_bytes = len(self.data)
@@ -182,6 +186,8 @@ class Window:
             if due_ms > wall_ms and first <= record.offset < stop:
                 self.add_run(first, record.offset, 0)
                 self.add_run(record.offset, record.offset + 1, due_ms, _failure_of(record))
+            elif due_ms > wall_ms - OVERDUE_MS_MAX and max(first, self.start) <= record.offset < stop and _is_retry(record):
+                self.overdue_retries.append(record.offset)
 
     def add_run(self, first: int, stop: int, due_ms: int, failure: str = "") -> None:
         """Add those of the offsets that lie behind all `runs`."""
@@ -191,6 +197,12 @@ class Window:
             if runs and runs[-1].stop == first and runs[-1].due_ms == due_ms and runs[-1].failure == failure:
                 first = runs.pop().first
             runs.append(Run(first, stop, 0, due_ms, failure=failure))
+
+
+def _is_retry(record: Record) -> bool:
+    """A resent dead letter can have the header of an earlier retry."""
+    names = {name for name, _ in record.headers}
+    return FAILURE_HEADER in names and DEDUPLICATION_HEADER not in names
 
 
 def _failure_of(record: Record) -> str:

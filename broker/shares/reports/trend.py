@@ -28,7 +28,8 @@ class Point(NamedTuple):
 class Trend:
     """Follows the positions of one group.
 
-    Celery finishes a failed job and sends it again. So each repetition takes one success back.
+    Celery finishes a failed job and sends it again. So each repetition takes one success back. An observation can fall between the two,
+    and either can come first.
     """
 
     def __init__(self) -> None:
@@ -36,6 +37,8 @@ class Trend:
         """This has the last position of each partition."""
         self._streaks: dict[str, tuple[int, int]] = {}
         """For each topic that only fails, this has the time since when, and its balance of successes."""
+        self._false_successes = 0
+        """Number of held jobs that have been repeated already. They will finish, but not succeed."""
         self._old: deque[Point] = deque(maxlen=OLD_POINTS)
         self._recent: deque[Point] = deque(maxlen=RECENT_POINTS)
 
@@ -71,8 +74,21 @@ class Trend:
         recent = self._recent
         if len(recent) == RECENT_POINTS and (not self._old or abs(recent[0].wall_ms - self._old[-1].wall_ms) >= OLD_STEP_MS):
             self._old.append(recent[0])
+        successes = step.done - step.repeated - self._false_successes
+        missing = max(-successes, 0)
+        self._false_successes = min(missing, step.locked)
+        self._take_back(missing - self._false_successes)
         last = recent[-1] if recent else Point(0, 0, 0, 0)
-        recent.append(Point(wall_ms, last.done + max(step.done - step.repeated, 0), last.failed + step.failed + step.repeated, step.waiting))
+        recent.append(Point(wall_ms, last.done + max(successes, 0), last.failed + step.failed + step.repeated, step.waiting))
+
+    def _take_back(self, successes: int) -> None:
+        """Remove the newest successes from the recent points, because those jobs have turned out to be repeated."""
+        if not (successes and self._recent):
+            return
+        done = max(self._recent[-1].done - successes, self._recent[0].done)
+        for index in range(len(self._recent)):
+            if self._recent[index].done > done:
+                self._recent[index] = self._recent[index]._replace(done=done)
 
 
 class _Step(NamedTuple):

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from broker.shares.reading.window import OVERDUE_MS_MAX
 from chronik._jobs.delays import DELIVER_AT
 from chronik._jobs.queries import END, FAILURE_HEADER, JobState, Soonest
 from chronik._jobs.settings import PAUSED_TOPICS
@@ -187,6 +188,16 @@ def test_a_record_that_repeats_a_failed_job_is_retrying():
     bench.produce(2, {0: [later], 1: [later, (FAILURE_HEADER, b"OSError: \xff")]})
     bench.join().fetch()
     assert counted(bench) == {(JobState.DELAYED, ""): 1, (JobState.RETRYING, "OSError"): 1}
+
+
+def test_a_retry_counts_as_a_failure_although_it_is_due_when_it_is_read():
+    bench = Bench()
+    failure = (FAILURE_HEADER, b"OSError")
+    just_now = (DELIVER_AT, b"%d" % (bench.wall_ms - 1))
+    long_ago = (DELIVER_AT, b"%d" % (bench.wall_ms - 2 * OVERDUE_MS_MAX))
+    bench.produce(4, {0: [just_now], 1: [just_now, failure], 2: [just_now, failure], 3: [long_ago, failure]})
+    bench.join().fetch()
+    assert bench.process.member.shares.table.led(bench.partition()).queues["g"].ledger.repeated == 2
 
 
 def test_a_cancelled_job_frees_its_key_and_no_other():
