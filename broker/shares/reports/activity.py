@@ -21,6 +21,8 @@ class Activity(msgspec.Struct, frozen=True):
     recent_done: int
     recent_failed: int
     """Number of failed attempts, including the retries that Celery sends as new jobs."""
+    has_only_failures: bool = False
+    """Attempts have failed since the last observation with a success."""
 
 
 def activity_of(partitions: Iterable[tuple[str, JobCounts]], history: Sequence[Point]) -> Activity:
@@ -33,4 +35,5 @@ def activity_of(partitions: Iterable[tuple[str, JobCounts]], history: Sequence[P
         return Activity(counts, 0, 0)
     last = history[-1]
     first = next((point for point in reversed(history) if last.wall_ms - point.wall_ms >= RECENT_MS), history[0])
-    return Activity(counts, last.done - first.done, last.failed - first.failed)
+    last_success = next(point for point in history if point.done == last.done)
+    return Activity(counts, last.done - first.done, last.failed - first.failed, last.failed > last_success.failed)

@@ -27,6 +27,9 @@ from gateway.node import ITSELF
 routes = APIRouter()
 LOOKUPS_MAX = 200
 BEHIND_MS = 60_000
+ROUTINE_FAILURES = 5
+ROUTINE_SHARE = 0.05
+"""Among successes, so many failed attempts in a minute are routine. So is this share of all attempts."""
 ACTIVITY_COUNTS = ("unfinished", "running", "retrying", "dying", "failed_attempts")
 Way = Literal["earliest", "latest", "time", "offset", "by"]
 Signed = Annotated[int, Query(gt=-1 << 63, lt=1 << 63)]
@@ -84,6 +87,19 @@ def _activity(watched: dict[str, Any], visible_topics: set[str]) -> dict[str, in
     return totals | {"recent_done": activity["recent_done"], "recent_failed": activity["recent_failed"]}
 
 
+def fails_now(watched: dict[str, Any], counts: dict[str, int]) -> bool:
+    """Return whether a queue's failures are more than the routine retries of a correct program. `counts` is the result of `_activity`."""
+    if counts["dying"]:
+        return True
+    failed = counts["recent_failed"]
+    if not (failed or counts["retrying"]):
+        return False
+    nothing_succeeds = watched["activity"]["has_only_failures"] or not counts["recent_done"]
+    a_part_always_fails = bool(watched["failing_topics"] or watched["failing_tasks"])
+    fails_often = failed > max(ROUTINE_FAILURES, ROUTINE_SHARE * (failed + counts["recent_done"]))
+    return nothing_succeeds or a_part_always_fails or fails_often
+
+
 @routes.get("/groups")
 def list_groups(visit: Reading, topic: Name | None = None) -> Response:
     """With `topic`, only the groups that read it, and their lag there."""
@@ -100,6 +116,7 @@ def list_groups(visit: Reading, topic: Name | None = None) -> Response:
             if row["type"] == "share":
                 activity = _activity(lag, counted_topics)
                 row["activity"] = activity or None
+                row["fails_now"] = bool(activity) and fails_now(lag, activity)
                 row["status"] = queue_status(row["status"], row["lag_ms"], row["open_letters"], activity.get("retrying", 0))
                 row["problems"] = [one["reason"] for one in _visible_problems(visit, lag) if one.get("topic")]
         if is_stopped_schedule(row):

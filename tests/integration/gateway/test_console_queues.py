@@ -64,7 +64,7 @@ def navigation(console, name):
     return console.page.get_by_label("Main").get_by_role("link", name=name)
 
 
-def test_a_retry_ends_the_green_overview_although_no_job_is_dead(console, cluster, tmp_path):
+def test_a_retry_ends_the_green_overview_until_other_jobs_succeed(console, cluster, tmp_path):
     page = console.page
     (tmp_path / "shop.py").write_text(HANDLERS)
     console.open("jobs")
@@ -90,6 +90,15 @@ def test_a_retry_ends_the_green_overview_although_no_job_is_dead(console, cluste
             return row_in(console, "Queues", "billing").locator(".badge").inner_text() == "retrying"
 
         wait_until("the status", is_retrying_among_successes)
+        console.open("")
+
+        def is_green_among_successes():
+            send(cluster, "orders", ("bob", "tea"))
+            return "Most jobs succeed in billing" in "".join(page.locator(".notice.good").all_inner_texts())
+
+        wait_until("the green overview", is_green_among_successes)
+        expect(page.get_by_label("Groups that need attention")).to_have_count(0)
+        page.get_by_role("link", name="Show jobs").click()
         page.get_by_role("link", name="ConnectionError").click()
         expect(console.row("orders:0:")).to_contain_text(["flaky"])
         expect(navigation(console, "Jobs")).to_have_attribute("aria-current", "page")

@@ -6,13 +6,15 @@ export type Activity = Record<"unfinished" | "running" | "retrying" | "dying" | 
 
 export const isQueue = (row: Summary) => row.type === "share";
 
-/** Its coordinator calls a queue failing only after 15 s without a success, or with a dead job. This is true from the first failed attempt. */
-export const failsNow = ({ activity }: Summary) => Boolean(activity && (activity.retrying || activity.dying || activity.recent_failed));
+/** Routine retries among successes do not count. gateway/console/routes/groups.py has the rule. */
+export const failsNow = (row: Summary) => Boolean(row.fails_now);
+
+export const hasRecentFailures = ({ activity }: Summary) => Boolean(activity?.retrying || activity?.recent_failed);
 
 export const hasOpenFailures = (row: Summary) => failsNow(row) || Boolean(row.open_letters);
 
 /** Failed tasks that are not kept are counted for a day, so this also includes queues that work again. */
-export const mayHaveFailures = (row: Summary) => hasOpenFailures(row) || Boolean(row.activity?.failed_attempts);
+export const mayHaveFailures = (row: Summary) => hasOpenFailures(row) || hasRecentFailures(row) || Boolean(row.activity?.failed_attempts);
 
 function urgency(row: Summary): number {
   if (failsNow(row)) return row.status === "failing" ? 4 : 3;

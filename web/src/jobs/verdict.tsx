@@ -4,7 +4,7 @@ import { counted, sum } from "../format";
 import { link } from "../router";
 import { Notice } from "../ui/states";
 import type { Listed, Summary } from "../views/groups";
-import { failsNow, hasOpenFailures, queuesOf } from "./activity";
+import { failsNow, hasOpenFailures, hasRecentFailures, queuesOf } from "./activity";
 import { QueueFailures } from "./failures";
 
 const NAMES_MAX = 3;
@@ -19,9 +19,13 @@ function namesOf(queues: Summary[]): string {
 function factOf(queues: Summary[]): string {
   const failed = sum(queues.map((row) => row.activity?.recent_failed ?? 0));
   const retrying = sum(queues.map((row) => row.activity?.retrying ?? 0));
-  const dead = sum(queues.map((row) => (row.open_letters ?? 0) + (row.activity?.dying ?? 0)));
   if (failed) return `${counted(failed, "attempt")} failed in the last minute.`;
-  return retrying ? `${counted(retrying, "job")} will be tried again.` : `Resend or discard ${counted(dead, "dead job")}.`;
+  return retrying ? `${counted(retrying, "job")} will be tried again.` : adviceOnDead(queues);
+}
+
+function adviceOnDead(queues: Summary[]): string {
+  const dead = sum(queues.map((row) => (row.open_letters ?? 0) + (row.activity?.dying ?? 0)));
+  return `Resend or discard ${counted(dead, "dead job")}.`;
 }
 
 const SHOW_JOBS = (
@@ -36,7 +40,7 @@ function FailureNotice({ queues, areNodesHealthy }: { queues: Summary[]; areNode
   const title = failing.length ? `Jobs are failing in ${namesOf(failing)}` : `Jobs have failed in ${namesOf(queues)}`;
   return (
     <Notice tone={isSevere ? "bad" : "warn"} title={title} action={SHOW_JOBS}>
-      {factOf(queues)} {areNodesHealthy && "The nodes are healthy."}
+      {failing.length ? factOf(failing) : adviceOnDead(queues)} {areNodesHealthy && "The nodes are healthy."}
     </Notice>
   );
 }
@@ -62,5 +66,12 @@ export function Verdict({ groups: { data, error }, areNodesHealthy }: { groups: 
         The nodes are healthy. The page of a queue says why its jobs wait.
       </Notice>
     );
-  return data && !error ? <Notice tone="good" title="The cluster is healthy" /> : <Notice tone="accent" title="The nodes are healthy" />;
+  if (!data || error) return <Notice tone="accent" title="The nodes are healthy" />;
+  const routine = queuesOf(data.groups).filter(hasRecentFailures);
+  if (!routine.length) return <Notice tone="good" title="The cluster is healthy" />;
+  return (
+    <Notice tone="good" title="The cluster is healthy" action={SHOW_JOBS}>
+      Most jobs succeed in {namesOf(routine)}. {factOf(routine)}
+    </Notice>
+  );
 }

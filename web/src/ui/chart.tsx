@@ -65,7 +65,7 @@ export function Chart({ title, times, lines, format, anyRange }: Props) {
   useLayoutEffect(() => plot.current?.setData([times, ...Object.values(lines)]), [times, lines]);
 
   const legend = Object.entries(lines).map(([name, values], index) => (
-    <small key={name} class="muted">
+    <small key={name} class="muted legend">
       <Swatch index={index} />
       {name} <b>{format(values.at(pointed ?? -1))}</b>
     </small>

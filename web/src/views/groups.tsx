@@ -19,6 +19,7 @@ export type Summary = {
   open_letters?: number;
   problems?: string[];
   activity?: Activity | null;
+  fails_now?: boolean;
 };
 /** `silent`: the coordinators that do not respond. */
 export type Listed = { groups: Summary[]; silent: number[] };
@@ -53,8 +54,8 @@ const PROBLEM: Column<Summary> = {
   show: ({ problems = [] }) => (problems.length > 1 ? `${problems[0]}, and ${problems.length - 1} more` : problems[0]),
 };
 
-/** The overview's table of failures already says all about such a queue. */
-const onlyFails = (row: Summary) => hasOpenFailures(row) && !row.problems?.length && (row.status === "failing" || row.status === "retrying");
+/** The overview's banner and its table of failures already say all about such a queue. */
+const onlyFails = (row: Summary) => !row.problems?.length && (row.status === "retrying" || (row.status === "failing" && hasOpenFailures(row)));
 
 /** For the overview; queues come first. It shows nothing while all groups are ok. */
 export function TroubledGroups({ groups: { data, error } }: { groups: Resource<Listed> }) {
