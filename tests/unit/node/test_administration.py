@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from broker.config import NodeConfig, StorageConfig
 from broker.node.administration.kafka_requests import Administration
 from broker.serving.broker import ReplicaSize
 from tests.unit.wal.helpers import GROUP, new_store
@@ -16,4 +18,5 @@ def test_the_size_of_a_deleted_topic_is_not_that_of_its_successor() -> None:
     successor = store.create_group(group_id(bytes(16), 3), "topic", b"")
     replicas: Any = SimpleNamespace(store=store, by_id={}, hidden={GROUP: None})
     nothing: Any = None
-    assert [*Administration("/d", replicas, nothing, nothing, dict).replica_sizes()] == [ReplicaSize("topic", 3, successor.size_bytes, 0)]
+    config = NodeConfig(1, Path("data"), StorageConfig(Path("wal"), Path("snapshots")))
+    assert [*Administration(config, replicas, nothing, nothing, dict).replica_sizes()] == [ReplicaSize("topic", 3, successor.size_bytes, 0)]
