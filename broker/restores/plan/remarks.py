@@ -22,7 +22,7 @@ from chronik._values.count import named
 
 OFFSETS_SHOWN = 8
 SCHEMAS_TOPIC = "_schemas"
-GONE = "what the earlier topic got after this backup does not come back, so take its last backup"
+GONE = "records that the earlier topic received after this backup are not restored, so choose its last backup"
 
 
 def remarks_on(facts: Facts, definition: Definition, later: LaterPlan | None) -> Iterator[str]:

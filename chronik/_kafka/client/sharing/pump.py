@@ -371,8 +371,10 @@ class SharePump:
 
 
 def _remedy(error: Exception) -> str:
-    """Return advice about what an operator may have deleted."""
+    """Return advice about what only an operator or a programmer can change."""
     code = error.code if isinstance(error, RefusedError) else None
+    if code == ErrorCode.GROUP_ID_NOT_FOUND:
+        return ". If a group of another kind has this name, choose another name"
     if code == ErrorCode.SASL_AUTHENTICATION_FAILED:
         return ". Check the password, and that `chronik user list` has the user"
     return ""

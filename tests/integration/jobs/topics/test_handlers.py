@@ -13,6 +13,7 @@ from freezegun import freeze_time
 
 import chronik
 from chronik._jobs.client.resending import resend
+from chronik._kafka.client.administration import groups
 from tests.integration.jobs.topics.support import PATIENCE_S, Order, client_of, reasons, settings, values
 
 orders = chronik.Topic("orders", Order)
@@ -349,6 +350,14 @@ def test_the_rights_of_the_guide_suffice_and_a_missing_one_is_named(kafka):
     kafka.allow("shop", "create", "describe", topic="dlq.billing")
     kafka.run(handler)
     assert seen == values(orders) == [Order(1)]
+
+
+async def test_a_group_name_that_consumers_use_gets_a_remedy(kafka, caplog):
+    orders.send(Order(0))
+    with client_of(kafka) as client:
+        groups.commit(client, "billing", {("orders", 0): 0})
+    async with chronik.running(orders.handler(group="billing")(print)):
+        await kafka.async_wait_for(lambda: "not a share group" in caplog.text and "choose another name" in caplog.text, PATIENCE_S)
 
 
 def test_a_decorated_handler_gets_the_arguments_of_the_inner_function(kafka):
