@@ -5,7 +5,9 @@ import static java.util.stream.Collectors.toMap;
 
 import java.io.IOException;
 import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.net.ServerSocket;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.LinkedHashMap;
@@ -63,15 +65,22 @@ public class Cluster {
     public static int freePort() {
         for (int tried = 0; tried < PORTS; tried++) {
             int port = Integer.getInteger("port") + portsUsed++ % PORTS;
-            if (isFree(port)) {
+            if (claim(port)) {
                 return port;
             }
         }
         throw new IllegalStateException("no port is free; choose others with --first-port");
     }
 
-    private static boolean isFree(int port) {
-        try (var socket = new ServerSocket(port, 1, InetAddress.getLoopbackAddress())) {
+    /** Takes a free port as tools/harness/ports.py does, so that other suites pass over it until its node has started. */
+    private static boolean claim(int port) {
+        try (var probe = new ServerSocket()) {
+            probe.setReuseAddress(false);
+            probe.bind(new InetSocketAddress(InetAddress.getLoopbackAddress(), port));
+            probe.setReuseAddress(true);
+            try (var client = new Socket(probe.getInetAddress(), port)) {
+                probe.accept().close();
+            }
             return true;
         } catch (IOException taken) {
             return false;
