@@ -2,7 +2,7 @@
 
 v5 log start offset · v6 KAFKA_STORAGE_ERROR · v7 sessions (KIP-227) · v9 leader epoch (KIP-320) · v10 zstd · v11 rack · v12 flexible, current
 leader · v13 topic ids (KIP-516) · v15 replica state as a tag · v16 endpoints (KIP-951) · v17, v18 only for followers. Followers replicate by Raft, so
-the replica id is ignored. A client that names its rack may read from a follower (`broker.serving.nearest`).
+their replica ids are ignored. A client that names its rack may read from a follower, and so may a debugging tool (`broker.serving.nearest`).
 
 Each request has a session (`broker.serving.fetch_sessions`), and reads only the partitions that are due in it (`broker.serving.fetch_pass`).
 """
@@ -19,7 +19,7 @@ from broker.partition.api import ReadResult
 from broker.serving.api import ANY_SIZE, Api
 from broker.serving.fetch_pass import GRANTED_BYTES, FetchPass
 from broker.serving.fetch_session import FetchSession
-from broker.serving.nearest import nearest_reads
+from broker.serving.nearest import nearest_reads, own_reads
 from broker.serving.permissions import in_handler
 from broker.serving.services import BYTES_FREE, Services
 from broker.settings import int_setting
@@ -136,6 +136,8 @@ class _PendingFetch:
         self._session = session
         self._read_committed = body.isolation_level == 1
         self._nearest = nearest_reads(services, request, body.rack) if body.rack else None
+        if body.is_debugging:
+            self._nearest = own_reads(services, request)
         self._bytes_max = max(min(body.max_bytes, limit_bytes), 0)
         self._bytes_min = min(body.min_bytes, self._bytes_max)
         self._floor_bytes = GRANTED_BYTES

@@ -77,6 +77,11 @@ def _leaves_dead_followers(name: str, version: str) -> bool:
     return name not in LIBRDKAFKA or not version.removeprefix("v").startswith(("1.", "2.0."))
 
 
+def own_reads(services: Services, request: Request) -> NearestReads:
+    """Serve this node's replica while it is in sync, whoever leads. `kafka-replica-verification` reads all replicas so."""
+    return NearestReads(services, request.connection, {services.broker.node_id})
+
+
 def nearest_reads(services: Services, request: Request, rack: str) -> NearestReads | None:
     """None if the client's rack makes no difference.
 

@@ -19,6 +19,9 @@ from chronik._kafka.protocol.produce import Endpoint, LeaderHint, TopicKey, comp
 
 TOPICS_MAX: Final = 16_384
 """Topics in a request. As many with one partition each would exceed the size limit of a request."""
+DEBUGGING_REPLICA_ID: Final = -2
+"""The replica id of a tool that compares the replicas."""
+_REPLICA_STATE_TAG: Final = 1
 
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
@@ -61,6 +64,7 @@ class FetchRequest(NamedTuple):
     partitions: list[FetchPartition]
     forgotten: list[tuple[TopicKey, int]]
     rack: str = ""
+    is_debugging: bool = False
 
 
 class FetchedPartition(NamedTuple):
@@ -93,10 +97,10 @@ def decode_fetch_request(buffer: Buffer, position: int, version: int) -> tuple[F
 def _decode_legacy(buffer: bytes, position: int, size: int, version: int) -> tuple[FetchRequest, int]:
     session_id, session_epoch = 0, -1
     if version >= 7:
-        _, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v7(buffer, position)
+        replica_id, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v7(buffer, position)
         position += 25
     else:
-        _, max_wait_ms, min_bytes, max_bytes, isolation_level = _HEAD_V4.unpack_from(buffer, position)
+        replica_id, max_wait_ms, min_bytes, max_bytes, isolation_level = _HEAD_V4.unpack_from(buffer, position)
         position += 17
     (topic_count,) = _I32.unpack_from(buffer, position)
     position += 4
@@ -142,15 +146,18 @@ def _decode_legacy(buffer: bytes, position: int, size: int, version: int) -> tup
             raise truncated("FetchRequest.rack_id", position, length, size - position)
         rack = buffer[position : position + length].decode()
         position += length
-    return FetchRequest(max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch, partitions, forgotten, rack), position
+    is_debugging = replica_id == DEBUGGING_REPLICA_ID
+    request = FetchRequest(max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch, partitions, forgotten, rack, is_debugging)
+    return request, position
 
 
 def _decode_flexible(buffer: bytes, position: int, size: int, version: int) -> tuple[FetchRequest, int]:
     if version >= 15:
         max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v15(buffer, position)
         position += 21
+        replica_id = -1
     else:
-        _, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v7(buffer, position)
+        replica_id, max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch = _unpack_head_v7(buffer, position)
         position += 25
     topic_count, position = read_uvarint(buffer, position)
     _check_topics("topics", position, topic_count - 1, 3, size)
@@ -180,8 +187,25 @@ def _decode_flexible(buffer: bytes, position: int, size: int, version: int) -> t
         raise bad_length("FetchRequest.rack_id", position, -1)
     _check_string("rack_id", position, length - 1, size)
     rack = buffer[position : position + length - 1].decode()
-    position = skip_tagged_fields(buffer, position + length - 1, size)
-    return FetchRequest(max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch, partitions, forgotten, rack), position
+    tags = position + length - 1
+    position = skip_tagged_fields(buffer, tags, size)
+    if version >= 15 and buffer[tags] != 0:
+        replica_id = _tagged_replica_id(buffer, tags)
+    is_debugging = replica_id == DEBUGGING_REPLICA_ID
+    request = FetchRequest(max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, session_epoch, partitions, forgotten, rack, is_debugging)
+    return request, position
+
+
+def _tagged_replica_id(buffer: bytes, position: int) -> int:
+    """Return the replica id among the request's tagged fields, or -1. Their lengths are checked already."""
+    count, position = read_uvarint(buffer, position)
+    for _ in range(count):
+        tag, position = read_uvarint(buffer, position)
+        length, position = read_uvarint(buffer, position)
+        if tag == _REPLICA_STATE_TAG and length >= _I32.size:
+            return int(_I32.unpack_from(buffer, position)[0])
+        position += length
+    return -1
 
 
 def _check_topics(field: str, position: int, count: int, smallest: int, size: int) -> None:

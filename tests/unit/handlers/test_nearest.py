@@ -9,7 +9,7 @@ from broker.partition.api import ReadResult
 from broker.serving.nearest import RETURN_MS
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.api_versions import ApiVersionsRequest, ApiVersionsResponse
-from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic
+from chronik._kafka.protocol._generated.fetch import FetchPartition, FetchRequest, FetchResponse, FetchTopic, ReplicaState
 
 AS_FOLLOWER = 77
 
@@ -75,6 +75,16 @@ def test_a_follower_serves_its_rack_while_it_is_in_sync(world):
     assert fetch(world, "a").high_watermark == AS_FOLLOWER
     world.broker.leaders.isr_of = lambda group: (2,)
     assert fetch(world, "a").high_watermark != AS_FOLLOWER
+
+
+@pytest.mark.parametrize("version", [4, 11, 12, 15, 18])
+@pytest.mark.parametrize(("replica_id", "is_served"), [(-2, True), (-1, False), (2, False)])
+def test_a_follower_serves_the_debugging_replica_id_without_a_rack(world, version, replica_id, is_served):
+    topic_id = world.broker.image.topics["events"].topic_id
+    topics = [FetchTopic(topic="events", topic_id=topic_id, partitions=[FetchPartition(partition_max_bytes=100)])]
+    replica = {"replica_state": ReplicaState(replica_id=replica_id), "cluster_id": "first tag"} if version >= 15 else {"replica_id": replica_id}
+    found = world.client().call(FetchRequest(topics=topics, **replica), FetchResponse, version).responses[0].partitions[0]
+    assert (found.high_watermark == AS_FOLLOWER) == is_served
 
 
 @pytest.mark.parametrize("rack", "ab")
