@@ -17,7 +17,7 @@ from broker.metadata.topic_names import is_topic_name
 from broker.network.request import Request
 from broker.serving.api import Api
 from broker.serving.leaders_wait import wait_for_news, without_news
-from broker.serving.offline import offline_brokers
+from broker.serving.offline import isr_without_leader, offline_brokers
 from broker.serving.permissions import allowed_operations, in_handler
 from broker.serving.routes import Reply, Waiting, replying
 from broker.serving.services import ZERO_ID, Services
@@ -134,7 +134,7 @@ def _describe(
         leader_id, leader_epoch = broker.leaders.leader_of(partition.group_id)
         known = leader_id in online
         replicas = list(partition.shown_replicas)
-        isr = list(broker.leaders.isr_of(partition.group_id))
+        isr = tuple(broker.leaders.isr_of(partition.group_id)) or partition.shown_replicas
         partitions.append(
             DescribeTopicPartitionsResponsePartition(
                 error_code=ErrorCode.NONE if known else ErrorCode.LEADER_NOT_AVAILABLE,
@@ -142,7 +142,7 @@ def _describe(
                 leader_id=leader_id if known else -1,
                 leader_epoch=leader_epoch,
                 replica_nodes=replicas,
-                isr_nodes=isr or replicas,
+                isr_nodes=list(isr if known else isr_without_leader(isr, online)),
                 eligible_leader_replicas=[],
                 last_known_elr=[],
                 offline_replicas=[node_id for node_id in replicas if node_id not in online],

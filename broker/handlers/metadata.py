@@ -23,7 +23,7 @@ from broker.serving.auditing import write_request
 from broker.serving.isolation import close_if_cut_off
 from broker.serving.leaders_wait import NEWS_WAIT_MS_MAX, wait_for_leaders, wait_for_news, without_news
 from broker.serving.long_responses import respond_if_short
-from broker.serving.offline import controller_for_clients, gone_for_client, offline_brokers
+from broker.serving.offline import controller_for_clients, gone_for_client, isr_without_leader, offline_brokers
 from broker.serving.permissions import allowed_operations, cluster_operations, in_handler
 from broker.serving.services import ZERO_ID, Services
 from broker.serving.turns import wait_if_full
@@ -268,7 +268,8 @@ class MetadataHandler:
                 leader, epoch = leaders.leader_of(partition.group_id)
                 replicas = partition.shown_replicas
                 offline = () if online.issuperset(replicas) else tuple(node for node in replicas if node not in online)
-                nodes = replicas, tuple(leaders.isr_of(partition.group_id)) or replicas, offline
+                isr = tuple(leaders.isr_of(partition.group_id)) or replicas
+                nodes = replicas, isr if leader in online else isr_without_leader(isr, online), offline
                 if leader in online and not topic.restoring:
                     topics.partition(0, partition.partition, leader, epoch, nodes)
                 else:

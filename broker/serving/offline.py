@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from broker.mirror.connection import CLIENT_ID as MIRROR_CLIENT_ID
 from broker.network.request import Request
 from broker.serving.broker import Broker
@@ -17,6 +19,11 @@ def unreachable_brokers(broker: Broker) -> frozenset[int]:
 def offline_brokers(broker: Broker, unreachable: frozenset[int] | None = None) -> frozenset[int]:
     """The unreachable brokers, except those that lead a partition according to a third node."""
     return frozenset(node for node in (unreachable_brokers(broker) if unreachable is None else unreachable) if not broker.leaders.led_by(node))
+
+
+def isr_without_leader(last_isr: tuple[int, ...], online: Collection[int]) -> tuple[int, ...]:
+    """Return the ISR to show for a partition that has no leader to shrink it. As in Kafka, it does not become empty."""
+    return tuple(node for node in last_isr if node in online) or last_isr
 
 
 def controller_for_clients(broker: Broker) -> int:

@@ -123,6 +123,16 @@ def test_partitions_without_leader_are_not_available(world: World) -> None:
     assert {(one.error_code, one.leader_id) for one in topic.partitions} == {(ErrorCode.LEADER_NOT_AVAILABLE, -1)}
 
 
+@pytest.mark.parametrize(("last_isr", "shown"), [((1, 2), [1]), ((2,), [2])])
+def test_a_partition_without_a_leader_has_no_stopped_node_in_its_isr_but_the_last(world: World, last_isr: tuple[int, ...], shown: list[int]) -> None:
+    world.broker.leaders.known.clear()
+    world.broker.leaders.version += 1
+    world.broker.leaders.isr_of = lambda group: last_isr
+    world.broker.settings["broker.session.timeout.ms"] = 0
+    world.broker.administration.running = frozenset({1})
+    assert world.client().call(ask("events"), MetadataResponse, 9).topics[0].partitions[0].isr_nodes == shown
+
+
 @pytest.mark.parametrize("version", [0, 3, 4, 12])
 async def test_an_unknown_topic_is_created(world: World, version: int) -> None:
     response = await world.client().acall(ask("fresh"), MetadataResponse, version)
