@@ -215,7 +215,7 @@ def test_records_of_a_topic_that_was_created_again_follow_those_of_the_backup(cl
     ctl(cluster, "topic alter orders --partitions 2")
     ids = ids_in(cluster, "orders")
     assert len(ids) == 2
-    assert "does not come back" in restore(cluster, f"orders --at {at_ms} {KEEP} --dry-run")
+    assert "are not restored" in restore(cluster, f"orders --at {at_ms} {KEEP} --dry-run")
 
     for moves in (True, False):
         assert ("its records get other offsets" in restore(cluster, f"orders --at {at_ms} {KEEP} --yes")) == moves

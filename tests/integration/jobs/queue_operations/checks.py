@@ -3,6 +3,7 @@
 import re
 import time
 from collections import Counter
+from copy import deepcopy
 from typing import NamedTuple
 
 from chronik._kafka.client.errors import ClientError
@@ -31,15 +32,19 @@ class Toll(NamedTuple):
         return Toll(**{name: sum(map(int, re.findall(pattern, output))) for name, pattern in COUNTS.items()})
 
 
-def check_counts(output, changes, finished):
+def check_counts(output, changes, finished, forgets_group=False):
     """`changes`: each queue before and after the command, which has printed `output`.
 
     The counts have a range: an outdated job may be replaced already, and no command can tell a dropped job from a finished one.
+    A command that `forgets_group` also counts what the next group of that name will repeat.
     """
     least = Counter()
     most = Counter()
     for before, after in changes:
         dropped = before.jobs.keys() - after.jobs.keys()
+        if forgets_group:
+            after = deepcopy(after)
+            after.begin_group()
         returned = after.jobs.keys() - before.jobs.keys()
         interrupted = after.lingering.keys() - after.outdated()
         letters = Counter(dropped_letters=len(before.letters - after.letters), reopened_letters=len(after.letters - before.letters))

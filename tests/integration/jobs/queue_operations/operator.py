@@ -65,7 +65,7 @@ class Operator:
         output = self.site.run(line)
         yield
         for text in filter(None, (preview, output)):
-            checks.check_counts(text, zip(before, queues, strict=True), self.model.finished)
+            checks.check_counts(text, zip(before, queues, strict=True), self.model.finished, forgets_group=line.startswith("group delete"))
 
     def maybe_pause(self):
         """Jobs then wait, although there are workers."""
