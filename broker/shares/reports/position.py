@@ -56,7 +56,7 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     successes: dict[str, int] = {}
     """Time of the last success of recent tasks, which ends their streaks in the topic's other partitions."""
     inherited_done: int = 0
-    """This part of `jobs.done` comes from an earlier leader or from a restore."""
+    """The part of `jobs.done` that comes from an earlier leader or from a restore."""
     inherited_failed: int = 0
 
 

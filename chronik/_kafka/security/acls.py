@@ -45,7 +45,7 @@ class Operation(IntEnum):
 
     @property
     def flag(self) -> str:
-        """Its spelling after `--operation`."""
+        """The spelling after `--operation`."""
         return self.name.lower().replace("_", "-")
 
 

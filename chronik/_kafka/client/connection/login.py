@@ -13,7 +13,7 @@ __all__ = ["Access", "Login", "ScramClient", "plain_token"]
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """`tls`: None = the connection is not encrypted. `acts_for`: the user of a gateway's client, which needs no login."""
+    """The login and TLS settings of a client. `tls`: None = not encrypted. `acts_for`: the user whom a gateway serves without a login."""
 
     login: Login | None = None
     tls: SSLContext | None = None
