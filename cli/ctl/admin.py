@@ -106,6 +106,7 @@ class Admin:
         if self._token and max(self._token) > "\xff":
             raise usage("the token has a character that HTTP cannot carry, such as a typographic quote; copy it again")
         self._fingerprint = place.fingerprint
+        self._loses_tls = place.loses_tls
         self._nodes = [(one.host, one.port) for one in given]
         self._paths = dict.fromkeys(self._nodes, path)
 
@@ -177,6 +178,10 @@ class Admin:
         """
         if self._find is not None and not self._nodes:
             self._use(self._find(self._timeout_s))
+        may_carry_secret = bool(self._token) or body is not None
+        if may_carry_secret and self._loses_tls:
+            advice = f"to send it a token or a change unencrypted, add --admin {self.url}"
+            raise usage(f"the brokers have TLS, but their admin port has none; {advice}")
         needs_live_node = body is not None or not (self._has_response or path == LIVE)
         if needs_live_node and len(self._nodes) > 1:
             self.ask(LIVE)  # moves a node that responds to the front: a change is sent only once

@@ -42,6 +42,7 @@ class Told(NamedTuple):
     fingerprint: str = ""
     admin_url: str = ""
     registry_url: str = ""
+    has_tls: bool = False
 
 
 class FoundRegistry(RegistryClient):
@@ -77,7 +78,11 @@ def find_admin(settings: Mapping[str, Any], timeout_s: float) -> Place:
     if place is None:
         why = "only Chronik does, from 0.8.0 on"
         raise usage(f"the broker at {answers[0].broker} does not name its admin port ({why}); add --admin HOST:PORT, or store that in the context")
-    return place
+    return place._replace(loses_tls=answers[0].has_tls and _is_clear_text_on_network(place))
+
+
+def _is_clear_text_on_network(place: Place) -> bool:
+    return any(not one.tls and not is_this_machine(one.host) for one in addresses_of(place.addresses, "admin"))
 
 
 def find_registry(settings: Mapping[str, Any], timeout_s: float) -> Place | None:
@@ -169,4 +174,4 @@ def ask_broker(broker: Address, access: Access, timeout_s: float) -> Told:
         if connection.version(request) < TAGGED_VERSION:
             return Told(broker)
         answer = connection.send(request, ApiVersionsResponse, TAGGED_VERSION)
-    return Told(broker, answer.fingerprint, answer.admin_url, answer.registry_url)
+    return Told(broker, answer.fingerprint, answer.admin_url, answer.registry_url, access.tls is not None)

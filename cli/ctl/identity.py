@@ -23,6 +23,8 @@ class Place(NamedTuple):
 
     addresses: str
     fingerprint: str = ""
+    loses_tls: bool = False
+    """The user has asked for TLS, but these addresses were found, have none, and lead across the network."""
 
 
 class Identity(NamedTuple):

@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 
 from cli.ctl.app import app
 from cli.ctl.exits import Exit
+from cli.ctl.finding import Told
 
 NAMED, OTHER = ("named", 1), ("other", 2)
 LOCAL_ONLY = {"context set", "context use", "context list", "context delete"}
@@ -119,6 +120,29 @@ def test_the_token_of_a_context_follows_no_other_brokers(context, contacted):
     ctl(f"context set prod {context} --token secret")
     assert ctl("user list --context prod -b other:2").exit_code == Exit.USAGE
     assert not contacted
+
+
+@pytest.mark.parametrize(
+    ("line", "admin_url", "is_here", "is_refused"),
+    [
+        ("user list -b chroniks://named:9 --token secret", "http://:1", False, True),
+        ("user create ann -b chroniks://named:9", "http://:1", False, True),
+        ("user list -b chroniks://named:9", "http://:1", False, False),
+        ("user list -b chroniks://named:9 --token secret", "https://:1", False, False),
+        ("user list -b chroniks://named:9 --token secret", "http://:1", True, False),
+        ("user list -b chroniks://named:9 --token secret --admin http://named:1", "http://:1", False, False),
+        ("user list -b named:9 --token secret", "http://:1", False, False),
+    ],
+)
+def test_brokers_with_tls_lead_no_secret_to_a_port_without_it(line, admin_url, is_here, is_refused, contacted, monkeypatch):
+    def ask_broker(broker, access, _timeout_s):
+        return Told(broker, "cluster", admin_url, has_tls=access.tls is not None)
+
+    monkeypatch.setattr("cli.ctl.finding.ask_broker", ask_broker)
+    monkeypatch.setattr("cli.ctl.finding.is_this_machine", lambda _: is_here)
+    done = ctl(line)
+    assert ("unencrypted, add --admin http://named:1" in done.output) == is_refused
+    assert set(contacted) == (set() if is_refused else {NAMED})
 
 
 def test_a_login_beside_another_clusters_admin_address_goes_nowhere(contacted):
