@@ -69,14 +69,19 @@ def _with_variables(flags: Settings, found: dict[str, Any], warn: Warn, is_on_no
         warn_of_context(flags, found, warn)
         return found
     has_login = bool(found.keys() & LOGIN_KEYS) or (has_token() and "login_method=" not in (url or ""))
+    if not url:
+        return found if has_login else _with_only_registry(found)
     if not has_login:
         return of_application(found)
-    if not url:
-        return found
     if not is_same(url, LOCAL_CLUSTER):
         _check_login_is_for_url()
     replaces_login = is_url(url) and bool(found.keys() & {"user", "client_file"})
     return of_application(found, without_login(url) if replaces_login else url)
+
+
+def _with_only_registry(found: dict[str, Any]) -> dict[str, Any]:
+    """Add CHRONIK_REGISTRY_URL. It names no brokers, so the result must not pass the default ones off as named."""
+    return {key: value for key, value in of_application(found).items() if key != "servers"}
 
 
 def _with_typed_brokers(flags: Settings, typed: Collection[str], warn: Warn) -> dict[str, Any]:

@@ -98,6 +98,7 @@ def test_every_command_contacts_only_the_named_brokers(name, contacted):
         ("schema list", {"CHRONIKCTL_BOOTSTRAP_SERVERS": "other:2", "CHRONIK_URL": "other:2", "CHRONIK_REGISTRY_URL": "named:1"}, NAMED),
         ("backup restore --subject s --at 1h --admin named:1", {}, NAMED),
         ("term", {}, ("127.0.0.1", 8080)),
+        ("term", {"CHRONIK_REGISTRY_URL": "other:2"}, ("127.0.0.1", 8080)),
     ],
 )
 def test_a_flag_comes_before_a_variable_and_an_http_address_before_the_brokers(line, variables, expected, contacted):
@@ -143,6 +144,13 @@ def test_brokers_with_tls_lead_no_secret_to_a_port_without_it(line, admin_url, i
     done = ctl(line)
     assert ("unencrypted, add --admin http://named:1" in done.output) == is_refused
     assert set(contacted) == (set() if is_refused else {NAMED})
+
+
+def test_a_registry_alone_does_not_lift_the_check_of_the_admin_address(contacted, monkeypatch):
+    monkeypatch.setattr("cli.ctl.command._fingerprint_of_brokers", lambda _: "local")
+    done = ctl("topic delete t --yes --timeout 0.1", CHRONIKCTL_ADMIN="named:1", CHRONIK_REGISTRY_URL="other:2")
+    assert done.exit_code == Exit.USAGE, done.output
+    assert set(contacted) == {NAMED}
 
 
 def test_a_login_beside_another_clusters_admin_address_goes_nowhere(contacted):
