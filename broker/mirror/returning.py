@@ -116,7 +116,7 @@ class Returning:
             return
         found = await read_own(self._partition, offset, committed=True)
         aborted = [AbortedTransaction(producer_id=producer, first_offset=first) for producer, first in found.aborted_transactions]
-        data = PartitionData(records=b"".join(found.chunks), aborted_transactions=aborted)
+        data = PartitionData(partition_index=self._partition.index, records=b"".join(found.chunks), aborted_transactions=aborted)
         next_offset, records = await asyncio.to_thread(committed_records, data, offset, DECODED_BYTES)
         self._records.extend(records)
         if not records:
