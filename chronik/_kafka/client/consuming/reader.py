@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+from bisect import bisect_left
 from collections.abc import Generator, Iterator, Mapping
 
 from chronik._clock import monotonic
@@ -11,8 +12,9 @@ from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.consuming.fetch import READ_COMMITTED
 from chronik._kafka.client.consuming.fetcher import Fetcher
 from chronik._kafka.client.errors import RefusedError
-from chronik._kafka.committed import OnDamage, committed_records
+from chronik._kafka.committed import DamagedBatchError, OnDamage, committed_records
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.protocol._generated.fetch import PartitionData
 from chronik._kafka.records.reader import Record
 
 Found = tuple[int, Record]
@@ -63,10 +65,7 @@ class Reader:
                 if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE:
                     offsets[number] = self._fetcher.nearest(tp, offsets[number])
                     continue
-                offsets[number], records = committed_records(found, offsets[number], on_damage=self._on_damage)
-                wanted = [(number, record) for record in records if follow or record.offset < self.ends[number]]
-                if wanted:
-                    yield wanted
+                yield from self._unpack(number, found, offsets, follow)
             if sum(offsets[number] for number in left) != before:
                 progress_s = monotonic()
             elif not follow and monotonic() > progress_s + self._patience_s:
@@ -75,6 +74,25 @@ class Reader:
                 raise RefusedError(text, ErrorCode.REQUEST_TIMED_OUT)
             else:
                 yield []
+
+    def _unpack(self, number: int, found: PartitionData, offsets: dict[int, int], follow: bool) -> Iterator[list[Found]]:
+        """Yield the records of one partition. A damaged batch is reported in its turn, so a caller that stops before it never hears of it."""
+        damaged: list[DamagedBatchError] = []
+        next_offset, records = committed_records(found, offsets[number], on_damage=damaged.append if self._on_damage else None)
+        end = next_offset if follow else self.ends[number]
+        wanted = [(number, record) for record in records if record.offset < end]
+        start = 0
+        for damage in damaged:
+            stop = bisect_left(wanted, damage.offsets.start, key=lambda one: one[1].offset)
+            if stop > start:
+                offsets[number] = damage.offsets.start
+                yield wanted[start:stop]
+            start = stop
+            if self._on_damage and damage.offsets.start < end:
+                self._on_damage(damage)
+        offsets[number] = next_offset
+        if start < len(wanted):
+            yield wanted[start:]
 
     def last(self, count: int) -> list[Found]:
         """The newest `count` records of all partitions together. Each partition keeps its order; time decides between partitions."""

@@ -38,6 +38,11 @@ def test_consume_prints_the_others_and_fails(shop, flags):
     assert output.count(DAMAGE) == 1 and "lacks 1 damaged record of topic orders" in output
 
 
+@pytest.mark.parametrize("flags", ["", "--group readers"])
+def test_consume_that_ends_before_it_succeeds(shop, flags):
+    assert ctl(shop, f"consume orders --count 1 {flags}") == "before\n"
+
+
 def test_read_stops_at_it_or_skips_it(shop, caplog):
     seen = []
     with pytest.raises(chronik.InvalidValueError, match=f"{DAMAGE}.*skip_invalid"):
