@@ -70,7 +70,8 @@ def _with_variables(flags: Settings, found: dict[str, Any], warn: Warn, is_on_no
         return found
     has_login = bool(found.keys() & LOGIN_KEYS) or (has_token() and "login_method=" not in (url or ""))
     if not url:
-        return found if has_login else _with_only_registry(found)
+        login_may_be_for_admin = has_login and bool(os.environ.get("CHRONIKCTL_ADMIN"))
+        return found if login_may_be_for_admin else _with_only_registry(found)
     if not has_login:
         return of_application(found)
     if not is_same(url, LOCAL_CLUSTER):

@@ -96,6 +96,8 @@ def test_every_command_contacts_only_the_named_brokers(name, contacted):
         ("schema list -b named:1", {"CHRONIKCTL_REGISTRY": "other:2", "CHRONIK_REGISTRY_URL": "other:2"}, NAMED),
         ("schema list", {"CHRONIKCTL_BOOTSTRAP_SERVERS": "named:1", "CHRONIK_URL": "other:2", "CHRONIK_REGISTRY_URL": "other:2"}, NAMED),
         ("schema list", {"CHRONIKCTL_BOOTSTRAP_SERVERS": "other:2", "CHRONIK_URL": "other:2", "CHRONIK_REGISTRY_URL": "named:1"}, NAMED),
+        ("schema list --user ann", {"CHRONIK_REGISTRY_URL": "https://named:1", "CHRONIKCTL_PASSWORD": "hush"}, NAMED),
+        ("schema list --user ann", {"CHRONIKCTL_ADMIN": "named:1", "CHRONIK_REGISTRY_URL": "https://other:2", "CHRONIKCTL_PASSWORD": "hush"}, NAMED),
         ("backup restore --subject s --at 1h --admin named:1", {}, NAMED),
         ("term", {}, ("127.0.0.1", 8080)),
         ("term", {"CHRONIK_REGISTRY_URL": "other:2"}, ("127.0.0.1", 8080)),
