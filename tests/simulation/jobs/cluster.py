@@ -102,6 +102,7 @@ class QueueCluster(WholeCluster):
     def check_failures(self, deliveries):
         """Every replica that has applied the last command has counted each confirmed failure, and none twice."""
         sent = sum(map(fails, deliveries.accepted))
+        confirmed = len(deliveries.surely_failed())
         group = deliveries.producer.group
         replicas = {process: process.partitions[group] for process in self.nodes.values() if group in process.partitions}
         last_number = max((partition.shares.number for partition in replicas.values()), default=0)  # its topic may be deleted by now
@@ -110,8 +111,8 @@ class QueueCluster(WholeCluster):
                 failures = partition.shares.groups["g"].failures
                 counted = failures.counts[FAILURE].ended_jobs if FAILURE in failures.counts else 0
                 in_streak = failures.streaks["pay"].jobs if failures.streaks else 0
-                if not len(deliveries.failed) <= counted == in_streak <= sent:
-                    raise Broken(f"FailuresMiscounted: node {process.id} has {failures}; {len(deliveries.failed)} of {sent} were confirmed")
+                if not confirmed <= counted == in_streak <= sent:
+                    raise Broken(f"FailuresMiscounted: node {process.id} has {failures}; {confirmed} of {sent} were confirmed")
 
     def jobs_among(self, values):
         """Offset and value of those that must be accepted, or become dead letters."""

@@ -44,6 +44,10 @@ class Deliveries:
         _, held_in, until_us = self.locks.get(offset, (None, 0, 0))
         return held_in >= term and now_us < until_us
 
+    def surely_failed(self):
+        """The jobs that the counts of failures must have."""
+        return self.failed
+
     def rest_us(self):
         """A member without jobs waits so much longer before its next fetch."""
         return 0

@@ -37,6 +37,10 @@ class _Operated:
     def is_locked(self, offset, term, now_us):
         return offset not in self.doubtful and super().is_locked(offset, term, now_us)
 
+    def surely_failed(self):
+        """The verdict on a job that was cancelled while it ran is confirmed, and has no effect."""
+        return super().surely_failed() - self.doubtful
+
 
 class _InAnyOrder(_Operated, Deliveries):
     pass
