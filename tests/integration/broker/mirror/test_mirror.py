@@ -60,7 +60,7 @@ def test_users_quotas_schemas_and_a_cancelled_revert(tmp_path):
         ctl(target, "mirror revert old --cancel --yes")
         ctl(target, "produce orders", "more")
         ctl(source, "config set topic orders max.message.bytes=100000")
-        assert "has got 2 records" in ctl(target, "mirror revert old --yes --quiet-for 1ms")
+        assert "has received 2 records" in ctl(target, "mirror revert old --yes --quiet-for 1ms")
         assert ctl(source, "consume orders").split() == ["x" * 2000, "more"] and target.surprises() == []
 
 
