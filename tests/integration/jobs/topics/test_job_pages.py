@@ -28,8 +28,6 @@ ONLY_LOOKS = re.compile(r"chronik (?:jobs \S+(?: --.*)?|outbox status)")
 """Commands that show a state which may take a moment to arrive. All others run once."""
 VARYING = re.compile(r"(?<=^relay: ).*|Chronik-[\w-]{14} at \S+|(?<=batch of )\d+", re.MULTILINE)
 """The name of a relay, the id and address of a cluster, and the size of a batch."""
-NOT_LOCAL = "warning: this acts on the cluster in CHRONIK_URL, not on the local one\n"
-"""A line that readers do not see, because the pages use the local cluster."""
 BILLING = """
 import os
 import chronik
@@ -57,7 +55,7 @@ class Terminal:
         variables = environment(self.kafka.celery_url()) | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         done = subprocess.run(["bash", "-c", command], cwd=self.folder, env=variables, text=True, timeout=PATIENCE_S, check=False, **streams)
-        return re.sub(r'^{"progress": .*\n', "", done.stdout.replace(NOT_LOCAL, ""), flags=re.MULTILINE)
+        return re.sub(r'^{"progress": .*\n', "", done.stdout, flags=re.MULTILINE)
 
     def expect(self, command, printed):
         def check():
