@@ -116,6 +116,7 @@ def test_a_producer_without_acknowledgements_needs_no_retry(leader):
     assert leader.append(idempotent(9), acks=0)[0].error is ErrorCode.NONE
 
 
+@pytest.mark.interpreted("replaces a constant")
 def test_a_crowd_beyond_the_limit_gets_through(monkeypatch):
     monkeypatch.setattr(resends, "SENDERS_MAX", 100)
     memory = Resends()
