@@ -1,4 +1,4 @@
-"""`python -m benchmarks.low_memory`: the memory of the README's example, with and without `low_memory_mode`.
+"""`python -m benchmarks.low_memory`: the memory of the README's `shop.py`, with and without `low_memory_mode`.
 
 Each round runs `chronik dev`, sends an order with `python shop.py`, and handles it with `chronik run shop`; the two modes take turns. When the nodes
 have settled, it adds up the memory of the three of them, and of all five processes. *Resident* counts a shared library once for each process,
@@ -55,9 +55,17 @@ def _burst(servers: str, nodes: Sequence[psutil.Process], megabytes: int) -> dic
     return {"burst: largest node's peak, MB": max(map(_peak_mb, nodes)), "burst: nodes' CPU s/GB": used_s / megabytes * 1000}
 
 
+def shop_example() -> str:
+    """The source of `shop.py`, which is one of several examples in the README."""
+    readme = (ROOT / "README.md").read_text()
+    sources: list[str] = re.findall(r"```python\n# shop\.py\n(.*?)```", readme, re.DOTALL)
+    (source,) = sources
+    return source
+
+
 def measure(children: Children, folder: Path, is_low: bool, megabytes: int) -> dict[str, float]:
     """One round of one mode."""
-    (folder / "shop.py").write_text(re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)[0])
+    (folder / "shop.py").write_text(shop_example())
     port = free_base(PORTS)
     environment = {
         "CHRONIK_LOW_MEMORY_MODE": str(is_low),
