@@ -134,7 +134,7 @@ class Stop:
         self._exit_code = code
         for _ in range(round(HOOKS_S / INTERRUPT_S)):
             if not self._runs_hooks:
-                signal.pthread_kill(self._main_thread_id, signal.SIGTERM)
+                signal.pthread_kill(self._main_thread_id, signal.SIGTERM)  # type: ignore[attr-defined, unused-ignore]  # `exit` has checked that the system has it
             pause(INTERRUPT_S)
 
     def _take_last_steps(self) -> None:
