@@ -41,7 +41,7 @@ class Shop:
     @contextmanager
     def transaction(self):
         is_file = self.url.startswith("sqlite")
-        with closing(sqlite3.connect(self.url.removeprefix("sqlite:///"), 60) if is_file else psycopg.connect(self.url)) as connection:
+        with closing(sqlite3.connect(self.url.removeprefix("sqlite:///"), timeout=60) if is_file else psycopg.connect(self.url)) as connection:
             yield connection
             connection.commit()
 

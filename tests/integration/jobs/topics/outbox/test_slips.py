@@ -415,7 +415,7 @@ import os, psycopg, sqlite3, chronik
 @chronik.Topic("jobs", str).handler(group="g")
 def work(name, record):
     url = os.environ["SHOP"]
-    connection = sqlite3.connect(url.removeprefix("sqlite:///"), 60) if url.startswith("sqlite") else psycopg.connect(url)
+    connection = sqlite3.connect(url.removeprefix("sqlite:///"), timeout=60) if url.startswith("sqlite") else psycopg.connect(url)
     record.is_new(using=connection)
     if name == "correct":
         connection.commit()
