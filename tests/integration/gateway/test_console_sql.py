@@ -282,7 +282,9 @@ def test_a_query_ends_with_its_gateway_and_the_page_says_so(console, node):
 
 def test_acls_hold_for_records_and_schemas(node):
     for query in ("from salaries", "select count(*) from audit"):
-        assert "AUTHORIZATION_FAILED; a query needs the right READ on topic" in outcome(node, query)["message"]
+        message = outcome(node, query)["message"]
+        assert "AUTHORIZATION_FAILED; grant the right with `chronik acl add ann" in message
+        assert "a query needs the right READ on topic" in message
     copied = outcome(node, "select * exclude (_raw) from shop-copy")
     assert "needs the right DESCRIBE" in json.dumps(copied)
     assert outcome(node, "select bonus from salaries", "admin")["rows"] == [["9"]]

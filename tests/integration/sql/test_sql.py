@@ -213,7 +213,7 @@ def test_logins_and_tls_come_from_arguments_variables_files_and_contexts(kafka, 
 
     assert total(**arguments) == kafka.sql("select sum(id) from open, hidden").fetchall() == [(6,)]
     for topic in ("listed", "hidden"):
-        with pytest.raises(chronik.SqlError, match=f"TOPIC_AUTHORIZATION_FAILED; a query needs the right READ on topic {topic}"):
+        with pytest.raises(chronik.SqlError, match=f"TOPIC_AUTHORIZATION_FAILED; grant .*; a query needs the right READ on topic {topic}"):
             chronik.sql(f"from open, {topic}", **arguments)
     with pytest.raises(chronik.SqlError, match="login of user ann"):
         total(**arguments | {"password": "wrong"})
