@@ -27,7 +27,19 @@ DUMP_SIGNAL = getattr(signal, "SIGVTALRM", KILL)
 STOPPED = b"T"
 """The state of a process after SIGSTOP or Ctrl-Z, or in a debugger."""
 ENDED = (b"", b"X", b"Z")
-HAS_CHILD_LISTS = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+
+
+def _can_read_child_lists() -> bool:
+    """A sandbox may show the lists, and yet refuse to open them."""
+    try:
+        os.listdir("/proc/self/task")
+        with open(f"/proc/self/task/{os.getpid()}/children", "rb"):
+            return True
+    except OSError:
+        return False
+
+
+HAS_CHILD_LISTS = _can_read_child_lists()
 TICKS_PER_LOOK = 1 if HAS_CHILD_LISTS else 10
 """Without Linux's lists, each look for children starts `pgrep`."""
 

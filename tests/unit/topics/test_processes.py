@@ -72,6 +72,23 @@ apart.wait()
         assert sorted(keeper.descendants(process.pid)) == expected
 
 
+def test_children_are_found_where_a_sandbox_shows_their_lists_but_refuses_to_open_them():
+    program = """
+import os, subprocess, sys
+
+def refuse(event, arguments):
+    if event in ("open", "os.listdir") and str(arguments[0]).startswith("/proc/"):
+        raise PermissionError(arguments[0])
+
+sys.addaudithook(refuse)
+from chronik._topics.processes import keeper
+
+with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+    assert keeper.descendants(os.getpid()) == [child.pid]
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_the_wait_after_a_death_doubles_up_to_a_limit():
     place = Place()
     waits_s = []
