@@ -218,6 +218,7 @@ class GroupLog(Protocol):
     incarnation: int  # rises when the log is replaced by a snapshot, or deleted
     rewritten_offset: int  # the segments below have all been rewritten, and the last checkpoint names the new ones
     segment_bytes: int  # size at which the state machine will begin a new segment; 0 unknown
+    applied_index: int  # set with segment_bytes; the state machine may still begin a segment after any later entry
     delete_delay_ms: int  # how long the files of released segments are kept
     capture_state: Callable[[], AppliedState | None] | None  # set by the state machine; called on the loop thread for a checkpoint
 

@@ -294,7 +294,8 @@ class Partition:
         kept_before = self.kept
         copy_before = self._appender.copy_state
         rolling = self._rolling
-        self._group.log.segment_bytes = rolling.limit_bytes
+        log = self._group.log
+        log.segment_bytes = rolling.limit_bytes
         for entry in entries:
             past = self._marks.high_watermark - entry.base_offset  # a restored state may be from inside a range
             if past and not (entry.index - entry.merged <= self._applied_index and 0 < past <= entry.record_count):
@@ -312,6 +313,7 @@ class Partition:
                 self._move_log_start(self._appender.copy_state.start_offset)
             self._applied_index = entry.index
             rolling.applied_bytes += entry.size + ENTRY_OVERHEAD_BYTES
+        log.applied_index = self._applied_index
         self._appender.on_applied(self._applied_index)
         if self._commands.proposed:
             self._commands.answer(self._applied_index)

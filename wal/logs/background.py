@@ -106,8 +106,8 @@ class Background:
             return self._plan_space()
         if not self._store.headroom.is_whole:
             return self._planned(HeadroomJob(self._store.fs, self._store.directory, self._store.headroom))
-        if self._write_behind.queued:
-            return self._plan_write_behind(list(self._write_behind.queued))
+        if self._write_behind.queued and (ready := self._write_behind.ready()):
+            return self._plan_write_behind(ready)
         return self._plan_write_behind(self._write_behind.largest()) if self._store.holds_too_much() else None
 
     def _plan_freeing(self) -> BackgroundJob | None:

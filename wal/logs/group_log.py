@@ -13,7 +13,7 @@ from typing import Protocol
 from chronik._base.errors import check
 from wal.api import READ_ENTRIES_MAX, AppliedState, HardState, Sealed, SegmentSummary, StartState
 from wal.entry import Entry, EntryKind, GroupId
-from wal.frame import HAS_STATE_FLAG, NEEDS_STATE_FLAG, Control, Copy, FrameKind, Item, pack_created, state_frame
+from wal.frame import HAS_STATE_FLAG, HEADER_BYTES, NEEDS_STATE_FLAG, Control, Copy, FrameKind, Item, pack_created, state_frame
 from wal.logs.early import EarlyPiece
 from wal.segments.durable import DurableLog, keep_last_base, run_term, trim_runs, truncate_runs
 from wal.segments.read_job import (
@@ -81,6 +81,7 @@ class GroupLog:
         "_range_index",
         "_runs",
         "applied_floor",
+        "applied_index",
         "applied_state",
         "capture_state",
         "captured_commit",
@@ -160,6 +161,7 @@ class GroupLog:
         self.early: list[EarlyPiece] = []
         self.early_index = self.named_segment = self.segment_bytes = 0
         self.applied_floor = 0
+        self.applied_index = 0
         self.delete_delay_ms = 0
         self.rewritten_offset = 0
         self.created_ms = owner.wall_ms()  # when the first segment began, unless it has a state
@@ -491,6 +493,15 @@ class GroupLog:
         """Whether there is anything to write: entries, or a new segment."""
         written = self.durable.segments.written_index
         return not self.reset_pending and (self.writable_index > written or self.due_start() is not None)
+
+    def awaits_start(self) -> bool:
+        """Whether the active segment should end among writable entries that are not applied yet. Once they are written, it cannot."""
+        if not self.segment_bytes or self.starts or self.applied_index >= self.writable_index:
+            return False
+        active = self.durable.segments.active
+        written_bytes = 0 if active is None else active.end_position - active.state_bytes
+        frame_bytes = HEADER_BYTES * (self.writable_index - self.durable.segments.written_index)
+        return written_bytes + self.writable_bytes + frame_bytes > self.segment_bytes
 
     def early_limit(self) -> int:
         """Early pieces that end after this index have to be withdrawn."""

@@ -87,6 +87,10 @@ class WriteBehind:
     def request_seal(self, log: GroupLog) -> None:
         self._to_seal[log] = None
 
+    def ready(self) -> list[GroupLog]:
+        """The queued logs, without those that wait for their state machine. They are written only if memory or the journal runs short."""
+        return [log for log in self.queued if not log.awaits_start()]
+
     def unwritten(self) -> list[GroupLog]:
         """Logs with at least one entry to write."""
         return [log for log in self.holding if log.has_writable]

@@ -43,6 +43,16 @@ def test_a_segment_ends_before_it_would_exceed_its_size() -> None:
     assert segments_of(replica) == [(0, 20), (20, 40), (40, 60)]
 
 
+def test_the_log_learns_how_far_its_segments_are_chosen() -> None:
+    replica = Replica(TopicConfig(segment_bytes=3_000))
+    replica.lead()
+    replica.append(batch(10, size=100))
+    replica.collect()
+    replica.commit()
+    log = replica.group.log
+    assert (log.segment_bytes, log.applied_index) == (3_000, log.last_index)
+
+
 def test_requests_that_arrive_together_do_not_make_a_larger_segment() -> None:
     replica = Replica(TopicConfig(segment_bytes=10_000))
     replica.lead()

@@ -52,6 +52,37 @@ def test_a_requested_segment_is_listed_before_it_is_written() -> None:
     assert log.active_segment().size_bytes >= 200
 
 
+def test_a_backlog_is_not_written_before_the_state_machine_has_chosen_its_segments() -> None:
+    _, store, log = new_store()
+    log.segment_bytes = 2_000
+    commit(store, log, 60)
+    for applied_index in range(10, 60, 10):
+        log.applied_index = applied_index
+        settle(store)
+        assert log.start_segment(state_at(applied_index))
+    log.applied_index = 60
+    settle(store)
+    assert [segment.first_index for segment in log.segments()] == [1, 11, 21, 31, 41, 51]
+    assert payloads(log) == [index.to_bytes(4, "big") * 25 for index in range(1, 61)]
+
+
+def test_entries_that_fit_their_segment_are_written_before_they_are_applied() -> None:
+    _, store, log = new_store()
+    log.segment_bytes = SMALL.segment_bytes
+    commit(store, log, 45)
+    settle(store)
+    assert log.durable.segments.written_index == 45
+
+
+def test_a_state_machine_that_applies_nothing_does_not_fill_the_journal() -> None:
+    _, store, log = new_store()
+    log.segment_bytes = 2_000
+    for _ in range(100):
+        write(store, log, 4, 1_000)
+    assert log.flushed_index == 400
+    assert store.memory_bytes < 4 * SMALL.journal_file_bytes
+
+
 def test_an_idle_partition_can_delete_everything() -> None:
     fs, store, log = new_store()
     follow(log)

@@ -68,6 +68,7 @@ def test_how_often_a_byte_is_written(monkeypatch, least, allowed, segment_bytes,
 
     monkeypatch.setattr(MemoryFile, "pwrite", pwrite)
     for _ in range(40):
+        log.applied_index = log.last_index + 3
         write(store, log, 3, LARGE)
     assert times <= written[False] / (120 * LARGE) < times + 0.15
     assert bool(store.write_once.missed_bytes) == (not allowed)
