@@ -210,8 +210,6 @@ def _set_paused(session: Session, group: str, topic: str | None, dry_run: bool, 
     from chronik._jobs.client.pausing import set_paused
     from cli.ctl.job_output import pause_line
 
-    if not dry_run:
-        session.confirm("", yes=True)  # it can be undone, so this only names a cluster from CHRONIK_URL
     with session.kafka() as client:
         done = set_paused(client, group, topic, paused, dry_run)
     verb = "pause" if paused else "resume"

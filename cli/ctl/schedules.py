@@ -50,7 +50,7 @@ def schedules(
         if name not in names and not silent:
             raise CommandError(Exit.NOT_FOUND, f"there is no schedule {name}, or you may not see it; `chronik schedules` lists them")
         try:
-            return _run(session, client, name) if action == "run" else _remove(session, client, name, yes)
+            return _run(client, name) if action == "run" else _remove(session, client, name, yes)
         except operating.ScheduleError as error:
             raise CommandError(Exit.NOT_FOUND if error.code == "not_found" else Exit.FAILED, f"{error}; {error.hint}") from None
 
@@ -95,10 +95,9 @@ def _local_time(time_ms: int) -> str:
     return datetime.fromtimestamp(time_ms / 1000, UTC).astimezone().isoformat(timespec="seconds")
 
 
-def _run(session: Session, client: Client, name: str) -> Answer:
+def _run(client: Client, name: str) -> Answer:
     from chronik._topics.schedules import operating
 
-    session.confirm("", yes=True)  # this only names a cluster from CHRONIK_URL
     operating.run_now(client, name)
     row = operating.describe(client, name, client)
     waits = {"stopped": "; it waits until a process runs the schedule", "paused": "; it waits until its group is resumed"}

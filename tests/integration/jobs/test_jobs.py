@@ -175,12 +175,12 @@ def test_a_mistake_is_an_error(cluster):
         get(cluster, f"/admin/jobs?group={query}", status)
 
 
-def test_the_commands_follow_chronik_url_and_say_so(cluster):
+def test_the_commands_follow_chronik_url(cluster):
     create_queue(cluster, "remote", "far")
     send(cluster, "far", ("ada", "job"))
     for line in ("group pause remote", "jobs remote cancel --yes"):
         done = kraft_ctl(None, *line.split(), "--timeout", "60", CHRONIK_URL=f"chronik://{cluster.bootstrap}")
-        assert done.returncode == 0 and "the cluster in CHRONIK_URL" in done.stderr, done.stderr
+        assert (done.returncode, done.stderr) == (0, "")
     found = data(cluster, "jobs remote")
     assert (found["paused_topics"], found["states"]["waiting"]) == (["*"], 0)
 
