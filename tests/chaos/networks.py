@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -45,8 +46,11 @@ CUT_SECONDS = 6.0
 SERVED_SECONDS_MAX = 1.3
 REPLACED_SECONDS_MAX = 2.0
 WAIT_SECONDS_MAX = 3.0
+SLACK_SECONDS_MAX = 7.0
+"""However far the nodes extend their timeouts, a client must make progress within ten seconds."""
 ENVIRONMENT = {"CHRONIK_KAFKA__OFFSETS_TOPIC_NUM_PARTITIONS": "1"}
 _LEADER = re.compile(r"(\S+): Became leader for term (\d+)")
+_SLACK = re.compile(r"^chronik_raft_timeout_slack_ms (\S+)$", re.MULTILINE)
 
 
 def directions(kind: str, victim: int, other: int) -> list[tuple[int, int]]:
@@ -124,17 +128,50 @@ def round_trip_ms(node: NodeProcess, other: int) -> int:
     return next(int(one.get("round_trip_ms", 0)) for one in json.loads(node.get("/admin/cluster/members")[1]) if one["node_id"] == other)
 
 
+def slack_seconds(cluster: ProcessCluster) -> float:
+    """The most by which a node has extended its timeouts."""
+    matches = (_SLACK.search(node.get("/metrics")[1]) for node in cluster.nodes.values())
+    return max(float(match[1]) for match in matches) / 1000
+
+
 def is_calm(cluster: ProcessCluster) -> bool:
     """A slow network extends the timeouts, as overload does. The limits of a cut apply when they are ordinary again."""
-    return all(re.search(r"^chronik_raft_timeout_slack_ms 0(\.0)?$", node.get("/metrics")[1], re.MULTILINE) for node in cluster.nodes.values())
+    return slack_seconds(cluster) == 0
 
 
-def one_round(cluster: ProcessCluster, cuts: Cuts | Proxies, kind: str, random: Random) -> tuple[str, float, float]:
-    """Cut and heal the network. Returns what happened, and the times of `seconds_served`; 0 if the leader had a majority."""
+def flap(cluster: ProcessCluster, cuts: Cuts | Proxies, cut: list[tuple[int, int]], random: Random) -> float:
+    """Cut and heal the network again and again. Returns the highest slack, in seconds.
+
+    TCP delivers responses late after each short cut, so the nodes extend their timeouts as on a slow network. It can also miss a short
+    time between two cuts. For the nodes, these are then one cut, and they replace the leader later by the slack.
+    """
+    slack = 0.0
+    end = time.monotonic() + 2 * CUT_SECONDS
+    while time.monotonic() < end:
+        cuts.cut(*cut)
+        slack = max(slack, slack_seconds(cluster))
+        time.sleep(random.uniform(0.05, 1.5))
+        cuts.heal()
+        time.sleep(random.uniform(0.05, 1.5))
+    return slack
+
+
+class Round(NamedTuple):
+    """What happened in a round. The times are in seconds, and 0 where they do not apply."""
+
+    summary: str
+    served: float
+    replaced: float
+    slack: float
+
+
+def one_round(cluster: ProcessCluster, cuts: Cuts | Proxies, kind: str, random: Random) -> Round:
+    """Cut and heal the network."""
     partition = random.randrange(PARTITIONS)
     victim = cluster.wait_leader(TOPIC, partition)
     other = random.choice([node for node in cluster.nodes if node != victim])
     cut, served, replaced = directions(kind, victim, other), 0.0, 0.0
+    slack = 0.0
     if kind in WITHOUT_MAJORITY:
         served, replaced = seconds_served(cluster, victim, partition, cuts, cut)
     elif kind.startswith("slow"):
@@ -142,17 +179,13 @@ def one_round(cluster: ProcessCluster, cuts: Cuts | Proxies, kind: str, random: 
         time.sleep(CUT_SECONDS)
         wait_until("slow answers", lambda: round_trip_ms(cluster.nodes[victim], other) >= 2 * namespaces.DELAY_MS)
     elif kind.startswith("flapping"):
-        end = time.monotonic() + 2 * CUT_SECONDS
-        while time.monotonic() < end:
-            cuts.cut(*cut)
-            time.sleep(random.uniform(0.05, 1.5))
-            cuts.heal()
-            time.sleep(random.uniform(0.05, 1.5))
+        slack = flap(cluster, cuts, cut, random)
     else:
         cuts.cut(*cut)
         time.sleep(CUT_SECONDS)
     cuts.heal()
-    return f"{kind}: node {victim}" + (f" and node {other}" if "link" in kind else ""), served, replaced
+    summary = f"{kind}: node {victim}" + (f" and node {other}" if "link" in kind else "")
+    return Round(summary, served, replaced, slack)
 
 
 def two_leaders(cluster: ProcessCluster) -> Iterator[str]:
@@ -193,16 +226,17 @@ def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...], timed: 
             if timed:
                 wait_until("ordinary timeouts", lambda: is_calm(cluster), 120)
             start = time.monotonic()
-            summary, served, replaced = one_round(cluster, cuts, kinds[number % len(kinds)], random)
+            summary, served, replaced, slack = one_round(cluster, cuts, kinds[number % len(kinds)], random)
             healed = time.monotonic()
             wait_healthy(cluster)
             healthy = time.monotonic()
             wait_until("records after the cut", lambda healthy=healthy: min(map(max, group.arrived_at.values())) > healthy)  # type: ignore[misc]
             waits = [longest_wait(times, start, time.monotonic()) for times in (load.acknowledged_at, group.arrived_at)]
-            summary += f"; served {served:.2f} s, new leader after {replaced:.2f} s, "
+            summary += f"; served {served:.2f} s, new leader after {replaced:.2f} s, slack {slack:.2f} s, "
             summary += f"producer waited {waits[0]:.2f} s, consumer {waits[1]:.2f} s, healthy after {healthy - healed:.1f} s"
             print(f"round {number + 1}/{rounds}, {summary}", flush=True)
-            if timed and (served > SERVED_SECONDS_MAX or replaced > REPLACED_SECONDS_MAX or max(waits) > WAIT_SECONDS_MAX):
+            wait_max = WAIT_SECONDS_MAX + min(slack, SLACK_SECONDS_MAX)
+            if timed and (served > SERVED_SECONDS_MAX or replaced > REPLACED_SECONDS_MAX or max(waits) > wait_max):
                 found.append(f"too long: {summary}")
             if load.fatal:
                 found.append(f"the producer gave up: {load.fatal}")
