@@ -1,4 +1,4 @@
-# Commands for users (README.md) and developers (CONTRIBUTING.md). All work in a fresh clone; only Python 3.11 or later is needed.
+# Commands for users (README.md) and developers (CONTRIBUTING.md). All work in a fresh clone; only Python 3.14 or later is needed.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -10,7 +10,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 
-CHECK_PYTHON = $(PYTHON) -c 'import sys; sys.exit("Python 3.11 or later is needed; set PYTHON=python3.11" if sys.version_info < (3, 11) else 0)'
+CHECK_PYTHON = $(PYTHON) -c 'import sys; sys.exit("Python 3.14 or later is needed; set PYTHON=python3.14" if sys.version_info < (3, 14) else 0)'
 PIP_OPTIONS := --quiet --disable-pip-version-check --prefer-binary
 WITH_PIP = { test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV); } && PIP_CONSTRAINT=constraints.txt $(BIN)/python -m pip install $(PIP_OPTIONS)
 # uv installs five times as fast. It does not read pip's configuration, so it gets the index from there.
@@ -103,7 +103,7 @@ release-check: compiled
 compiled: $(STAMP)
 	$(BIN)/python -m tests.packaging.build
 
-# Build the source distribution, the pure wheel and a compiled wheel into dist/. PYTHONS='python3.11 python3.15' compiles one for each.
+# Build the source distribution, the pure wheel and a compiled wheel into dist/. PYTHONS='python3.14 python3.15' compiles one for each.
 wheels: $(STAMP)
 	$(BIN)/python -m tools.wheels $(PYTHONS)
 
@@ -123,7 +123,7 @@ check-systems: $(STAMP)
 web/node_modules/.package-lock.json: web/package-lock.json
 	cd web && npm ci --ignore-scripts --no-audit --no-fund
 
-# Format the console's pages in web/, and build them into gateway/console/static. Needs Node.js 18 or later.
+# Format the console's pages in web/, and build them into gateway/console/static. Needs Node.js 26 or later.
 console: web/node_modules/.package-lock.json
 	cd web && npm run --silent format && npm run --silent build
 

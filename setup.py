@@ -27,7 +27,7 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from chronik._packages import PACKAGES, PLACE, VARIABLE
 
 WANTED = os.environ.get(VARIABLE) or "0"
-MYPYC = "mypy>=2.4,<2.5"
+MYPYC = "mypy>=2.5,<2.6"
 """Downloaded only for a build that compiles. This file depends on the C code that it writes, so raise the bound only after a build."""
 BELOW = f"chronik.{PLACE}"
 KOMBU_HOOK = "_chronik_kombu"

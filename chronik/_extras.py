@@ -12,13 +12,13 @@ from pathlib import Path
 
 from chronik import _origin
 
-_PROTOBUF = {"google.protobuf": "protobuf>=5.29.5", "google.type": "googleapis-common-protos>=1.70"}
+_PROTOBUF = {"google.protobuf": "protobuf>=6.31.1", "google.type": "googleapis-common-protos>=1.70"}
 _JSON_SCHEMA = {"jsonschema": "jsonschema>=4.23", "referencing": "referencing>=0.35"}
 _TIME_ZONES = {"tzdata": "tzdata"} if sys.platform == "win32" else {}
 _SCHEDULES = {"cronsim": "cronsim>=2.9", **_TIME_ZONES}
-_UVLOOP = {} if sys.platform == "win32" else {"uvloop": "uvloop>=0.19"}
+_UVLOOP = {} if sys.platform == "win32" else {"uvloop": "uvloop>=0.22.1"}
 _AIOFASTNET = {"aiofastnet": "aiofastnet>=1.2"} if sys.platform == "linux" else {}
-_RE2 = {} if sys.platform == "darwin" else {"re2": "google-re2>=1.1"}
+_RE2 = {} if sys.platform == "darwin" else {"re2": "google-re2>=1.1.20251105"}
 _SQL = {"duckdb": "duckdb>=2.0.1", "pyarrow": "pyarrow>=26", **_TIME_ZONES, **_PROTOBUF, **_JSON_SCHEMA}
 
 EXTRAS: dict[str, dict[str, str]] = {
@@ -30,13 +30,13 @@ EXTRAS: dict[str, dict[str, str]] = {
     "taskiq": {"taskiq": "taskiq>=0.11.17"},
     "outbox": {"psycopg": "psycopg[binary]>=3.2"},
     "server": {
-        "grpc": "grpcio>=1.71.0",
-        "grpc_reflection": "grpcio-reflection>=1.71.0",
-        "grpc_health": "grpcio-health-checking>=1.71.0",
-        "grpc_tools": "grpcio-tools>=1.71.0",
-        "pydantic": "pydantic>=2.7",
-        "pydantic_core": "pydantic-core>=2.18.1",
-        "zstandard": "zstandard>=0.22",
+        "grpc": "grpcio>=1.75.1",
+        "grpc_reflection": "grpcio-reflection>=1.75.1",
+        "grpc_health": "grpcio-health-checking>=1.75.1",
+        "grpc_tools": "grpcio-tools>=1.75.1",
+        "pydantic": "pydantic>=2.12",
+        "pydantic_core": "pydantic-core>=2.41.1",
+        "zstandard": "zstandard>=0.24",
         "typer": "typer>=0.16",
         "rich": "rich>=13",
         "markdown_it": "markdown-it-py>=2.2",
@@ -45,12 +45,12 @@ EXTRAS: dict[str, dict[str, str]] = {
         "h11": "h11>=0.14",
         "hpack": "hpack>=4",
         "websockets": "websockets>=14",
-        "psutil": "psutil>=5.9",
+        "psutil": "psutil>=5.9.4",
         "dotenv": "python-dotenv>=1.0",
         "obstore": "obstore>=0.12.1",
         "cryptography": "cryptography>=42",
         "jwt": "pyjwt>=2.10.1",
-        "fastavro": "fastavro>=1.10",
+        "fastavro": "fastavro>=1.12.1",
         **_UVLOOP,
         **_AIOFASTNET,
         **_RE2,

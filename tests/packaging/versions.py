@@ -16,13 +16,8 @@ from chronik._packages import CHECKOUT
 
 CONSTRAINTS = CHECKOUT / "constraints.txt"
 PROJECT = [f"--editable={CHECKOUT}[dev]"]
-MARKERS = {
-    "cryptography": ";sys_platform!='darwin'",
-    "fastavro": ";sys_platform!='darwin'",
-    "contourpy": ";python_version<'3.15'",
-    "numpy": ";python_version<'3.15'",
-}
-"""Limits of some pins: elsewhere, the version that Python 3.11 gets on Linux has no wheel."""
+MARKERS = {"cryptography": ";sys_platform!='darwin'"}
+"""Limits of some pins: elsewhere, the version that Linux gets has no wheel."""
 TESTS = ["tests/unit", "tests/integration/broker/clients/test_clients.py", "tests/integration/broker/clients/test_admin.py"]
 
 
