@@ -43,5 +43,5 @@ async def run_audited(app: ASGIApp, scope: Scope, receive: Receive, send: Send) 
 def _shown(body: bytearray) -> Any:
     try:
         return summary(json.loads(body), lambda field, _: field in PUBLIC_FIELDS)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None

@@ -79,7 +79,7 @@ class Proxy:
                 else:
                     http.receive_data(await reader.read(READ_BYTES))
             await send({"type": "http.response.body"})
-        except (OSError, h11.RemoteProtocolError):
+        except OSError, h11.RemoteProtocolError:
             if not started and not disconnected.done():
                 await self._unavailable("has lost its process")(scope, receive, send)
         finally:

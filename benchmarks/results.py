@@ -101,7 +101,7 @@ def _commit() -> str:
     """Commit of the checkout, marked as dirty with uncommitted changes; "" outside a checkout."""
     try:
         shown = subprocess.run(["git", "describe", "--always", "--dirty"], cwd=ROOT, capture_output=True, text=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
     return shown.stdout.strip()
 

@@ -167,7 +167,7 @@ async def _add_stream(stream: JetStreamContext, name: str) -> None:
         try:
             await asyncio.wait_for(stream.add_stream(name=name, subjects=[name], num_replicas=3), 2)
             return
-        except (NatsError, TimeoutError):
+        except NatsError, TimeoutError:
             await asyncio.sleep(0.5)
     raise SystemExit("the NATS servers have formed no cluster")
 

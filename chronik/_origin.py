@@ -21,7 +21,7 @@ def sources(site: Path) -> str | None:
         repository = origin.get("vcs_info")
         requirement = f"{repository['vcs']}+{url}@{repository['commit_id']}" if repository else url
         address = urlsplit(url)
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return None
     is_gone = address.scheme == "file" and not Path(unquote(address.path)).exists()
     if is_gone or address.path.endswith(".whl"):
@@ -54,5 +54,5 @@ def _recorded(site: Path, name: str) -> str:
     try:
         (file,) = site.glob(f"chronik-*.dist-info/{name}")
         return file.read_text(encoding="utf-8", errors="replace")
-    except (OSError, ValueError):  # of several, it is unknown which one is current
+    except OSError, ValueError:  # of several, it is unknown which one is current
         return ""

@@ -73,7 +73,7 @@ class ChronikBroker(AsyncBroker):
         if repeated is not None:
             repeated.is_replaced = True
 
-    async def listen(self) -> AsyncGenerator[AckableMessage, None]:
+    async def listen(self) -> AsyncGenerator[AckableMessage]:
         """Yield the tasks for this worker. Their locks last until `shutdown`, because Taskiq finishes tasks after it has stopped listening."""
         await self._release()
         if self._starts not in self.middlewares:

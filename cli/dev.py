@@ -182,7 +182,7 @@ def with_registry_ports(plans: Sequence[NodePlan]) -> list[NodePlan]:
 def _is_free(host: str, port: int) -> bool:
     try:
         check_port(host, port, "--admin-port")
-    except (StartError, OverflowError):
+    except StartError, OverflowError:
         return False
     return True
 

@@ -99,7 +99,7 @@ def port_owner(port: int) -> str:
         for connection in sorted(found, key=lambda one: one.status != psutil.CONN_LISTEN):
             what = "" if connection.status == psutil.CONN_LISTEN else "an outgoing connection of "
             return f"{what}pid {connection.pid} ({psutil.Process(connection.pid).name()})"
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         pass  # reported as not visible
     return "another process (its pid is not visible to this user)"
 

@@ -82,7 +82,7 @@ def writes_to_journal(stream: TextIO, env: Mapping[str, str]) -> bool:
     device, _, inode = env.get("JOURNAL_STREAM", "").partition(":")
     try:
         found = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return (device, inode) == (str(found.st_dev), str(found.st_ino))
 

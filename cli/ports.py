@@ -15,6 +15,6 @@ def outgoing_ports() -> tuple[int, int]:
     """(first, last) of the system's range, or IANA's range if it is unknown."""
     try:
         first, last = _OUTGOING.read_text().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return _IANA
     return int(first), int(last)

@@ -240,7 +240,7 @@ class RealFileSystem:
     def exists(self, path: str) -> bool:
         try:
             os.stat(system.native_path(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False  # any other error does not prove that the file is missing
         return True
 
@@ -253,7 +253,7 @@ class RealFileSystem:
     def list(self, path: str) -> list[str]:
         try:
             return sorted(system.names_in(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
 
     def mkdir(self, path: str) -> None:

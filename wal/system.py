@@ -355,7 +355,7 @@ else:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
                 return wanted
-            except (ValueError, OSError):
+            except ValueError, OSError:
                 wanted //= 2
         return now
 

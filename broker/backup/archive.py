@@ -179,7 +179,7 @@ def moment(time_ms: int) -> str:
     """Operators paste it into a restore. Without its milliseconds, the time of a backup would select the backup before it."""
     try:
         return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S}.{time_ms % 1000:03} UTC"
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return f"{time_ms} ms after 1970"
 
 

@@ -156,14 +156,14 @@ class Checker:
             async for span in tiered_objects(download, chain.spans, chain.log_start_offset):
                 if span.name not in listed:
                     await download(span)
-        except (MissingObject, DamagedObject):
+        except MissingObject, DamagedObject:
             return span
         return None
 
     async def _exists(self, span: Span) -> bool:
         try:
             await self._download(span)
-        except (MissingObject, DamagedObject):
+        except MissingObject, DamagedObject:
             return False
         return True
 

@@ -138,7 +138,7 @@ class Collector:
             needed: set[str] = set()
             try:
                 await self._add_names(needed, chain.spans, chain.log_start_offset)
-            except (MissingObject, DamagedObject):
+            except MissingObject, DamagedObject:
                 del names[group]
             else:
                 names[group] -= needed
@@ -163,6 +163,6 @@ def _unused(number: int, names: Sequence[str], bucket: Readable) -> list[str]:
     """A damaged manifest may be repaired, so it keeps all objects."""
     try:
         used = Archive(bucket).manifest(number).object_names()
-    except (Damaged, MissingObject):
+    except Damaged, MissingObject:
         return []
     return [name for name in names if name not in used]

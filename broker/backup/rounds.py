@@ -94,7 +94,7 @@ class Rounds:
             self._noted_ms = self._context.wall_time_ms()
             while not await self._attempt(requested):  # noqa: ASYNC110 - a pause between attempts
                 await asyncio.sleep(AGAIN_S)
-        except (BackupError, BucketError):
+        except BackupError, BucketError:
             self._loaded = False  # another node may have published since
             await asyncio.gather(self._note_progress(), return_exceptions=True)
             await self._end()

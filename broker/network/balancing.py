@@ -55,7 +55,7 @@ def _count_waiting(port: socket.socket) -> int:
     try:
         info = port.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _QUEUE_LENGTH.size)
         return int(_QUEUE_LENGTH.unpack(info)[0])
-    except (AttributeError, OSError, struct.error):
+    except AttributeError, OSError, struct.error:
         return 1
 
 
@@ -157,7 +157,7 @@ class Balancer:
         try:
             for _ in range(max(waiting - CROWD, 1)):
                 self._accept(port)
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return  # another worker was faster, or the client has left
         except OSError as error:
             log.debug("a connection to the shared port is left to the other workers: %s", error)

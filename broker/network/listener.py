@@ -377,6 +377,6 @@ def _owner_of(port: int) -> str:
         for one in psutil.net_connections(kind="tcp"):
             if one.status == psutil.CONN_LISTEN and one.laddr and one.laddr.port == port and one.pid:
                 return f" by pid {one.pid} ({psutil.Process(one.pid).name()})"
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return ""
     return ""

@@ -8,7 +8,7 @@ from typing import Any
 
 
 @types.coroutine
-def measured(coroutine: Coroutine[Any, Any, None], now_ns: Callable[[], int], report: Callable[[int], None]) -> Generator[Any, Any, None]:
+def measured(coroutine: Coroutine[Any, Any, None], now_ns: Callable[[], int], report: Callable[[int], None]) -> Generator[Any, Any]:
     """Await `coroutine`. Calls `report(elapsed_ns)` after each of its steps."""
     step: Callable[[Any], Any] = coroutine.send
     value: Any = None

@@ -149,5 +149,5 @@ async def _ask(base: NodeBase, address: str, directory_id: str) -> Remembered:
     try:
         answer = await base.links.call_address(address, METHOD_REMEMBERED, directory_id.encode(), CALL_TIMEOUT_MS)
         return msgspec.msgpack.decode(answer, type=Remembered)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return Remembered()  # it is down, or has an older version

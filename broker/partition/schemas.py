@@ -89,7 +89,7 @@ class SchemaChecks:
         count, scan = HEADER.unpack_from(records)[-1], self.scan(topic, rules)
         try:
             return count <= LOOP_RECORDS_MAX and scan.read(bytes(records), HEADER_BYTES, 0, count) == len(records) and not scan.unknown
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             return False
 
     def check(self, question: Question, done: Done) -> None:

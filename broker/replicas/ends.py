@@ -70,7 +70,7 @@ class PartitionEnds:
     async def _ask(self, node: int, places: Sequence[Place]) -> Sequence[End | None]:
         try:
             return _answer.decode(await self._links.call(node, METHOD_ENDS, msgspec.msgpack.encode(places), CALL_TIMEOUT_MS))
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             return ()  # it has just stopped, or has another version; the caller asks again
 
     async def _own(self, places: Sequence[Place]) -> list[End | None]:

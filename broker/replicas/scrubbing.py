@@ -71,7 +71,7 @@ class ProgressFile:
     def _load(self) -> Progress:
         try:
             return Progress(**json.loads(read_file(self._fs, self._path)))
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return Progress()
 
     def save(self, progress: Progress) -> None:

@@ -32,7 +32,7 @@ class SuccessfulResult(api.base.TaskResult):  # type: ignore[misc,name-defined]
         """The value as JSON has it, or None if JSON cannot hold it. No result is stored, so such a value does not fail the task."""
         try:
             return enqueued(self.task, self.id, self.enqueued_at, [self.returned], {}).args[0]  # Django converts both in the same way
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             return None
 
 
@@ -95,7 +95,7 @@ def _time_in_header(record: Record[DjangoCall], header: str, default: datetime) 
     """Return the time as `USE_TZ` wants it. `default` is for the records of earlier releases and of other senders."""
     try:
         return _as_in_project(datetime.fromisoformat(record.headers[header]))
-    except (KeyError, ValueError, OverflowError):
+    except KeyError, ValueError, OverflowError:
         return _as_in_project(default)
 
 

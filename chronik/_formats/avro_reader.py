@@ -60,7 +60,7 @@ def decode(read: Read, data: bytes) -> Any:
     """Read all of `data` as one value. Raises ValueError or RecursionError."""
     try:
         value, at = read(data, 0)
-    except (IndexError, StructError):
+    except IndexError, StructError:
         raise ValueError("it is not Avro of its schema") from None
     except ValueError as error:
         raise ValueError(f"it is not Avro of its schema: {error}") from None

@@ -94,7 +94,7 @@ class AvroWriter:
                 data = encode(convert(value))
             except UnwritableError:
                 raise
-            except (ValueError, TypeError, ArithmeticError):
+            except ValueError, TypeError, ArithmeticError:
                 self.refuse(value, avro)
             if is_fixed and len(data) != avro.size:
                 self.refuse(value, avro)

@@ -65,7 +65,7 @@ def read_position(data: bytes) -> tuple[tuple[int, ...], int]:
         for _ in range(min(count >> 1, _DEPTH_MAX)):
             index, at = unsigned(data, at)
             indexes.append(index >> 1)
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         raise ValueError("the position of its message is missing after the schema id") from None
     return tuple(indexes) or (0,), at
 

@@ -92,6 +92,6 @@ def _checked(status: int, body: bytes) -> Any:
         data = json.loads(body)
         if status >= 300:
             raise RegistryRefusedError(status, f"{data['message']} (error {data['error_code']})")
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         raise ValueError(f"its answer, with status {status}, is not that of a schema registry") from None
     return data

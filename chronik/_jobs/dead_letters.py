@@ -44,7 +44,7 @@ def origin_of(record: Record) -> Origin | None:
     try:
         topic, partition, offset, group = ((headers[HEADER_PREFIX + name] or b"").decode() for name in Origin._fields)
         origin = Origin(topic, int(partition), int(offset), group)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     return origin if 0 < len(topic) < 250 and origin.partition >= 0 and 0 <= origin.offset < 1 << 63 else None
 

@@ -84,7 +84,7 @@ def state_of(record: Record) -> State | None:
     """Return the state that a record claims, valid or not. None for a record that no schedule has written."""
     try:
         return msgspec.json.decode(dict(record.headers).get(HEADER) or b"", type=State)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

@@ -87,7 +87,7 @@ def doubles(values: Sequence[Any]) -> list[float | None] | None:
     try:
         text = json_values.encode(values)
         found = _DOUBLES.decode(text)
-    except (msgspec.ValidationError, RecursionError):
+    except msgspec.ValidationError, RecursionError:
         return None
     if json_values.encode(found) == text or not _LONG_NUMBER.search(text):
         return found
@@ -222,7 +222,7 @@ def _as_number(value: Any) -> Any:
 def _variable_decimal(value: dict[str, Any]) -> Decimal | None:
     try:
         return decimal_of(value["value"], value["scale"])
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return None
 
 

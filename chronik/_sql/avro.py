@@ -91,7 +91,7 @@ class AvroSchema:
         for body in bodies:
             try:
                 names.append(read(body, 0)[0])
-            except (IndexError, ValueError):
+            except IndexError, ValueError:
                 names.append(None)
         return names
 

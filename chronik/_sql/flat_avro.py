@@ -33,7 +33,7 @@ def maybe_read(records: Records, writers: Writers, columns: Mapping[str, pa.Data
         if any(columns.get(name) != kind for name, kind in own.items() if is_complete or name in columns):
             return None
         found = {name: _read(cursors, flat, own[name]) for name, flat in schema.flat.items()}
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return None
     if not cursors.at.equals(ends):
         return None

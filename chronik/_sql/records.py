@@ -82,7 +82,7 @@ class Records:
             if pc.starts_with(values, first).false_count or pc.ends_with(values, last).false_count:
                 return None
             lines = pc.binary_join(pa.ListArray.from_arrays([0, len(values)], values), b"\n").cast(pa.string())
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return None
         return memoryview(lines[0].as_buffer())
 
@@ -234,7 +234,7 @@ def read_headers(data: bytes | None) -> Headers:
             name, at = _field(data, at)
             value, at = _field(data, at)
             found.append(((name or b"").decode(errors="replace"), value))
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         at = -1
     if at != len(data):
         raise BatchError("the headers of a record are damaged")

@@ -112,7 +112,7 @@ def _fields(annotation: Any) -> dict[str, Any]:
         return {key: one.rebuild_annotation() for name, one in of_pydantic.items() for key in (name, *_aliases(one.validation_alias))}
     try:
         hints = typing.get_type_hints(kind, include_extras=True)
-    except (NameError, TypeError):  # pydantic also finds local names
+    except NameError, TypeError:  # pydantic also finds local names
         return {}
     arguments = dict(zip(getattr(kind, "__parameters__", ()), get_args(annotation), strict=False))
     return {name: _substituted(hint, arguments) for name, hint in hints.items()}

@@ -59,7 +59,7 @@ class Records(Generic[T]):
             thread.submit(steps.close)
             thread.shutdown(wait=False)
 
-    def _steps(self) -> Generator[list[Record[T]], None, None]:
+    def _steps(self) -> Generator[list[Record[T]]]:
         """The records before an invalid one are yielded first."""
         link = link_to(self._destination)
         on_damage = log_damage(self._topic) if self._skips_invalid else None

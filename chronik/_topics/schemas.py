@@ -63,7 +63,7 @@ class Schemas:
             return False
         try:
             json.loads(data)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         if len(self._json_ids) < SCHEMAS_MAX:
             self._json_ids.add(schema_id)

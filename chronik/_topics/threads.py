@@ -58,7 +58,7 @@ class Work:
             raise self._error
         return self.result
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         if self.is_done:
             return
         if asyncio.current_task() is None:

@@ -34,7 +34,7 @@ def read_moment_ms(text: str, now: datetime) -> int:
         moment = moment.replace(tzinfo=moment.tzinfo or now.tzinfo)
         clocks_change = moment.timestamp() != moment.replace(fold=1).timestamp()
         time_ms = (moment.astimezone(UTC) - _EPOCH) // timedelta(milliseconds=1)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         forms = "2026-12-17T09:30, 2026-12-17T09:30Z, 30m (ago; also s, h, d) or milliseconds since 1970"
         raise ValueError(f"{quoted(text)} is not a time; write {forms}") from None
     if clocks_change:

@@ -38,7 +38,7 @@ def read_authority(pem: bytes) -> Pair:
     """Raises ValueError."""
     try:
         certificate, key = x509.load_pem_x509_certificate(pem), serialization.load_pem_private_key(pem, None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ValueError("it needs a certificate and a key without a password, in PEM format") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
         raise ValueError("its key is not the ECDSA key of its certificate")

@@ -228,7 +228,7 @@ def _written_ends(client: Client, topic: str, wanted: list[int], existing: list[
     return {number: offset for (_, number), offset in list_offsets(client, places).items()}
 
 
-def _records(reader: Reader, offsets: dict[int, int], last: int | None, follow: bool) -> Generator[list[Found], None, None]:
+def _records(reader: Reader, offsets: dict[int, int], last: int | None, follow: bool) -> Generator[list[Found]]:
     if last is None:
         yield from reader.read(offsets, follow)
         return

@@ -110,6 +110,6 @@ def _share_a_container(members: Sequence[Json]) -> bool:
 def _resolves(host: str) -> bool:
     try:
         socket.getaddrinfo(host, None)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

@@ -25,7 +25,7 @@ REBALANCE_S = 60
 
 def read_in_group(
     client: Client, group: str, topic: str, ends: Mapping[int, int] | None, count: int | None, on_damage: OnDamage
-) -> Generator[list[Found], None, None]:
+) -> Generator[list[Found]]:
     """Yield records from the group's offsets on. They count as read when the caller asks for more, so an interrupted caller skips none.
 
     It stops after `count` records, or when the partitions of this member have reached `ends`.

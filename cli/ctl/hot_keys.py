@@ -34,7 +34,7 @@ def read_hot_key(client: Client, partition: dict[str, Any]) -> str | None:
             responses = fetcher.fetch({(partition["topic"], partition["partition"]): offset})
         records = (record for _, found in responses for record in read_batches(found.records or b""))
         key = next((record.key for record in records if record.offset == offset), None)
-    except (ClientError, OSError, RecordError):
+    except ClientError, OSError, RecordError:
         return None
     return None if key is None else key.decode(errors="backslashreplace")
 

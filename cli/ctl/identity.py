@@ -84,7 +84,7 @@ def read_fingerprint(host: str, port: int, timeout_s: float, tls: SSLContext | N
 def _fingerprint(connection: HTTPConnection, prefix: str = "") -> str:
     try:
         return _identity(connection, prefix).fingerprint or _fingerprint_of_older_node(connection, prefix)
-    except (HTTPException, ValueError, LookupError, TypeError):
+    except HTTPException, ValueError, LookupError, TypeError:
         return ""
 
 

@@ -47,7 +47,7 @@ def check_connection(node: str, address: str, what: str, remedy: str) -> Finding
     host = host.strip("[]")
     try:
         socket.getaddrinfo(host, int(port), type=socket.SOCK_STREAM)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Finding("names", PROBLEM, f"{node}: {host} cannot be resolved", f"add {host} to the DNS or to /etc/hosts, or correct the address")
     start = time.perf_counter()
     try:
@@ -117,7 +117,7 @@ def check_open_files(pid: int) -> Finding:
     """The limit of the node's process."""
     try:
         line = next(line for line in Path(f"/proc/{pid}/limits").read_text().splitlines() if line.startswith("Max open files"))
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return Finding("limits", WARNING, "the limits of the node are not visible", "run this as the user of the node" if system.LINUX else "")
     limit = line.split()[3]
     if limit != "unlimited" and int(limit) < OPEN_FILES_MIN:

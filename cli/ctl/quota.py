@@ -112,7 +112,7 @@ def _value(text: str) -> tuple[str, float]:
     is_size = _name(name) in (PRODUCE, FETCH)
     try:
         return name, float(read_size(value) if is_size else value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise usage(f"{text!r} has no valid value; write for example {name}={'10MiB' if is_size else '10'}") from None
 
 

@@ -50,7 +50,7 @@ def command_error(error: SqlError) -> CommandError:
     return CommandError(_EXITS.get(error.kind, Exit.FAILED), str(error))
 
 
-def _output(engine: Engine, statement: str, output_format: str, stream: TextIO) -> Generator[str, None, None]:
+def _output(engine: Engine, statement: str, output_format: str, stream: TextIO) -> Generator[str]:
     with engine.running():
         prepared = engine.prepare(statement)
         parsed = engine.connection.extract_statements(prepared)[-1]
@@ -61,7 +61,7 @@ def _output(engine: Engine, statement: str, output_format: str, stream: TextIO) 
             yield from result_text(relation, output_format, stream, has_heading=parsed.type == duckdb.StatementType.SELECT)
 
 
-def _print(engine: Engine, output: Generator[str, None, None], stream: TextIO) -> None:
+def _print(engine: Engine, output: Generator[str], stream: TextIO) -> None:
     """`stream` is passed in, because the bar replaces `sys.stdout`."""
     bar = _Bar(engine)
     with ThreadPoolExecutor(1, "sql") as pool, bar.stack:
@@ -74,7 +74,7 @@ def _print(engine: Engine, output: Generator[str, None, None], stream: TextIO) -
                     bar.end()
                 stream.write(text)
                 stream.flush()
-        except (KeyboardInterrupt, OSError):
+        except KeyboardInterrupt, OSError:
             engine.stop()
             raise
         finally:

@@ -29,7 +29,7 @@ def show_time(time_ms: int) -> str:
     """A record's time in the local time zone, "-" if it has none, and the number if it is beyond the calendar."""
     try:
         return datetime.fromtimestamp(time_ms / 1000, UTC).astimezone().isoformat(timespec="milliseconds") if time_ms >= 0 else "-"
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return str(time_ms)
 
 

@@ -81,5 +81,5 @@ def _subscribed_topics(subscription: bytes) -> Iterator[str]:
             (length,) = struct.unpack_from(">H", subscription, position)
             yield subscription[position + 2 : position + 2 + length].decode()
             position += 2 + length
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return

@@ -166,7 +166,7 @@ class Display(Contents):
         """Data that a schema encodes names that schema itself, so an older header for it is dropped. Raises ValueError."""
         try:
             headers = from_json({"headers": exact_json.loads(headers_json.strip() or "[]")}, 0).headers
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ValueError('the headers are invalid; write them as in {"source": "console"}') from None
         outdated = {schema_header(part) for part, typed in zip(PARTS, (key, value), strict=True) if typed.format == "schema"}
         kept = tuple(one for one in headers if one[0] not in outdated)

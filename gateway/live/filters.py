@@ -219,7 +219,7 @@ def _path(text: str) -> list[str | int]:
 def _document(value: bytes | None) -> Any:
     try:
         return exact_json.loads(value or b"", allow_nan=True)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return _MISSING
 
 

@@ -76,7 +76,7 @@ def _copyable(data: bytes) -> _RawBody | None:
         return None
     try:
         return msgspec.json.decode(msgspec.json.format(data.decode(), indent=-1), type=_RawBody, strict=False)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
 
 

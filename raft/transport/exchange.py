@@ -42,7 +42,7 @@ class ExchangeService:
             sender, target = int(metadata[KEY_SENDER]), int(metadata[KEY_TARGET])
             incarnation, lane = int(metadata[KEY_INCARNATION]), Lane(int(metadata[KEY_LANE]))
             cluster_id = bytes(metadata[KEY_CLUSTER])
-        except (KeyError, ValueError, TypeError):
+        except KeyError, ValueError, TypeError:
             await context.abort(
                 grpc.StatusCode.INVALID_ARGUMENT,
                 "only nodes may call Exchange; the metadata must contain cluster, sender, target, incarnation and lane",

@@ -100,7 +100,7 @@ class Front:
             try:
                 for _ in range(self._config.connections_max):
                     self._admit(*listener.accept(), serve_stream)
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 continue
             except OSError as error:
                 logger.debug("the Raft port cannot accept a connection: %s", error)

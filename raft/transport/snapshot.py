@@ -182,7 +182,7 @@ class SnapshotService:
             raise SnapshotTransferError(
                 "TIMEOUT", f"the receiver accepted no data for {timeout_s:g} s, at position {position} of {chunk.total_size}"
             ) from None
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:
             pass  # the receiver has ended the call; its response has the reason
         try:
             async with asyncio.timeout(timeout_s):

@@ -103,7 +103,7 @@ async def _repeat(port: int, wave: Wave, outcomes: Counter[str]) -> None:
                     await asyncio.sleep(wave.pause_s)
                     await reader.readexactly(min(PIECE_BYTES, size - start))
                 outcomes["answered"] += 1
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             outcomes["closed by the node"] += 1
         finally:
             writer.transport.abort()

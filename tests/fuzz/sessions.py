@@ -199,7 +199,7 @@ class Attack:
         try:
             await session.manner(session, reader, writer)
             self.outcomes[f"{name}: done"] += 1
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             self.outcomes[f"{name}: closed by the node"] += 1
         finally:
             writer.transport.abort()

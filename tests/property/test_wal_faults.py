@@ -281,7 +281,7 @@ def noticed_or_harmless(fs: MemoryFileSystem, known: Known, what: str) -> int:
     """Recover `fs` and count the detected damage. Checks that no other acknowledged entry is missing and that replaced entries stay replaced."""
     try:
         store = WalStore.open(fs, "/d/n", SETTINGS)
-    except (DamageError, DataDirectoryError):
+    except DamageError, DataDirectoryError:
         return 1
     noticed = 0
     for gid in GROUPS:

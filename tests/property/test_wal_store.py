@@ -229,7 +229,7 @@ class WalMachine(RuleBasedStateMachine):
             return
         try:
             ended = any(self.rewrite.step() for _ in range(steps))
-        except (TemporaryError, OSError):
+        except TemporaryError, OSError:
             ended = True
         if ended:
             self.merged += self.rewrite.complete()

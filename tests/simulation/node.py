@@ -276,7 +276,7 @@ class SimNode:
         try:
             reader = self.starts.source.open(group, index, term)
             writer = receiver.starts.receiver.open(group, index, term, reader.size) if receiver.up and group in receiver.groups else None
-        except (OSError, WalError):
+        except OSError, WalError:
             writer = None
         if writer is None:
             cluster.scheduler.at(1000, lambda: self.clock.run(lambda: done(False)))

@@ -48,7 +48,7 @@ def merge_segments(node: SimNode, group: RaftGroup) -> None:
             if job.step():
                 node.cluster.counts["segments_merged"] += job.complete()
                 return
-        except (OSError, TemporaryError, DamageError):  # damage is for the next reader to report
+        except OSError, TemporaryError, DamageError:  # damage is for the next reader to report
             job.complete(False)
             return
         node.clock.call_later(node.random.randrange(ROLL_MS), step)

@@ -41,7 +41,7 @@ def carry_snapshot(
                 scheduler.at(scheduler.random.randrange(*network.delay_us), chunk)
                 return
             path = writer.finish()
-        except (OSError, WalError):
+        except OSError, WalError:
             writer.abort()
             end(False)
             return

@@ -210,7 +210,7 @@ class ProcessCluster:
                     for found in json.loads(node.get("/admin/cluster/partitions", ATTEMPT_S)[1]):
                         if found["topic"] == topic and found["partition"] == partition:
                             return max(0, int(found["leader"] or 0))
-                except (OSError, ValueError):
+                except OSError, ValueError:
                     continue
         return 0
 

@@ -30,7 +30,7 @@ def _die_with_parent() -> None:
 def _signal_group(process: subprocess.Popen[Any], number: signal.Signals) -> None:
     try:
         os.killpg(process.pid, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         pass  # all processes of the group have exited
 
 

@@ -52,7 +52,7 @@ class FaultFile:
         try:
             with open(self._path, "rb") as file:
                 self._faults = Faults(**json.load(file))
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             pass  # the test is writing the file; keep the last faults
         return self._faults
 

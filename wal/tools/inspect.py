@@ -390,7 +390,7 @@ def _next_frame(reader: SegmentReader, position: int, size: int) -> tuple[int, _
     for start in range((position // BLOCK_BYTES + 1) * BLOCK_BYTES, size, BLOCK_BYTES):
         try:
             at, header, payload = next(reader.frames(start, size))
-        except (DamageError, StopIteration):
+        except DamageError, StopIteration:
             continue
         if header.kind in (FrameKind.ENTRY, FrameKind.GAP):
             return at, _Expected(first_index(header, payload), header.base_offset, header.term)

@@ -81,7 +81,7 @@ class ChainReader:
             tier = await self._requests.call(partial(_tier_after, tier, link))
         return tier.spans
 
-    async def stretches(self, head: Head, offset: int) -> AsyncGenerator[Stretch, None]:
+    async def stretches(self, head: Head, offset: int) -> AsyncGenerator[Stretch]:
         """All from `offset` on. They may overlap, and begin below it. A few are downloaded ahead.
 
         The memory of one counts as free when the next is asked for, so the caller must not keep it.
@@ -113,7 +113,7 @@ class ChainReader:
                 future.cancel()
                 allowance.give_back(size_bytes)
 
-    async def _downloads(self, head: Head, offset: int) -> AsyncGenerator[_Download, None]:
+    async def _downloads(self, head: Head, offset: int) -> AsyncGenerator[_Download]:
         waiting = list(reversed(head.spans)) if offset < head.tiered_end else []
         while waiting:
             span = waiting.pop()

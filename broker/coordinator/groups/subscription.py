@@ -27,6 +27,6 @@ def subscribed_topics(metadata: bytes) -> frozenset[str] | None:
                 return None
             topics.add(metadata[position : position + length].decode())
             position += length
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return None
     return frozenset(topics)

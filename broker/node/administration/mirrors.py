@@ -84,7 +84,7 @@ async def _notes_on_pattern(mirror: Mirror) -> list[str]:
     try:
         with Source(mirror) as source:
             return list(notes_on(mirror.topics, await asyncio.wait_for(source.topics(), PATTERN_CHECK_S)))
-    except (SourceError, TimeoutError):
+    except SourceError, TimeoutError:
         return ["the source has not answered, so it is not known whether --topics selects any of its topics"]
 
 

@@ -112,7 +112,7 @@ class Movement:
         for node in self._health.alive() - {self._base.node_id}:
             try:
                 answers.append(msgspec.msgpack.decode(await self._base.links.call(node, method, b"", CALL_TIMEOUT_MS), type=dict[bytes, int]))
-            except (OSError, msgspec.MsgspecError):
+            except OSError, msgspec.MsgspecError:
                 continue  # those of other replicas are as good
         found: dict[Place, list[int]] = {}
         for answer in answers:

@@ -119,7 +119,7 @@ def _concerns(subject: str, record: Record) -> bool:
     """A record without a subject may concern all. The registry skips malformed ones, too."""
     try:
         return msgspec.json.decode(record.key or b"", type=_SchemaKey).subject in (subject, None, "")
-    except (msgspec.MsgspecError, UnicodeError):
+    except msgspec.MsgspecError, UnicodeError:
         return False
 
 

@@ -68,7 +68,7 @@ class _Watched:
 
         try:
             pem = Pem(*as_pem(self.tls))
-        except (OSError, ValueError, TypeError):  # TypeError: an encrypted key without a password
+        except OSError, ValueError, TypeError:  # TypeError: an encrypted key without a password
             return ""  # they were replaced again meanwhile
         refusal = "" if self.taken is None else PeerRules.of(self.node, own_raft_address(self.node)).why_not_renewed(self.taken, pem)
         if not refusal:

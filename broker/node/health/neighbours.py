@@ -152,7 +152,7 @@ class Neighbours:
         sent_ms = self._clock.now_ms()
         try:
             report = _decoder.decode(await self._links.call(node, METHOD_REPORT, b"", CALL_TIMEOUT_MS))
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             return  # it is stopping, or has another version; its last report expires
         now_ms = self._clock.now_ms()
         ahead_ms = report.wall_ms - (self._time.own_ms() - (now_ms - sent_ms) // 2)

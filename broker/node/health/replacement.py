@@ -232,7 +232,7 @@ class Replacement:
     async def _ask(self, other: int, payload: bytes) -> Survey | None:
         try:
             return _decoder.decode(await self._base.links.call(other, METHOD_SURVEY, payload, CALL_TIMEOUT_MS))
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             return None
 
     def _survey(self, node: int) -> Survey:

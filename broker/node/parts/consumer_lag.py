@@ -357,6 +357,6 @@ class GroupLags:
         for node in sorted(self._alive() - {self._node_id}):
             try:
                 found += _decoder.decode(await self._links.call(node, METHOD_LAG, group.encode(), CALL_TIMEOUT_MS))
-            except (OSError, msgspec.MsgspecError):
+            except OSError, msgspec.MsgspecError:
                 continue  # it has just stopped, or has another version
         return sorted(found, key=lambda one: one.group)

@@ -131,7 +131,7 @@ class Tracing:
     async def _ask(self, node: int, payload: bytes, wait_ms: int) -> Trace | None:
         try:
             return _trace_decoder.decode(await self._links.call(node, METHOD_TRACE, payload, wait_ms + MARGIN_MS))
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             return None  # it has just stopped, or has another version
 
     async def _serve(self, _sender: int, payload: bytes) -> bytes:

@@ -27,7 +27,7 @@ def with_ids(whole: Buffer, topic: str, partition: int) -> Buffer:
         opened = OpenBatch(view)
         places = pairwise(record_positions(opened.data, opened.count))
         records = b"".join(_with_id(opened, start, stop, record, topic, partition) for (start, stop), record in zip(places, opened, strict=True))
-    except (ValueError, IndexError):  # no handler could read its records either
+    except ValueError, IndexError:  # no handler could read its records either
         return whole
     if len(records) == len(opened.data):
         return whole

@@ -125,7 +125,7 @@ def _rest_of(view: memoryview, batch: Batch, selection: Selection) -> memoryview
         return whole
     try:
         return _without(view, batch, selection.start_offset, span)
-    except (ValueError, IndexError):  # produce requests are checked by their headers only
+    except ValueError, IndexError:  # produce requests are checked by their headers only
         return None if newest_ms in span else whole
 
 

@@ -74,7 +74,7 @@ class _Opening:
             self.result = OpenBatch.of(self._batch, bytes(self._expand(self._codec, self._batch[HEADER_BYTES:])))
         except KafkaError:
             self.postponed = True
-        except (CompressionError, IndexError, ValueError):
+        except CompressionError, IndexError, ValueError:
             self.result = None  # the member gets the whole batch, and can reject it
 
 

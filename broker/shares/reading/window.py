@@ -151,7 +151,7 @@ class Window:
                 plain = bytes(expand(HEADER.unpack_from(batch)[5] & CODEC_MASK, batch[HEADER_BYTES:]))
                 searched += len(plain)
                 self.search_batch(batch, plain, range(first, stop), wall_ms, topic)
-            except (CompressionError, RecordError):
+            except CompressionError, RecordError:
                 self.unreadable.append((first, "the batch is damaged or too large"))  # delivered as it is, so that consumers can reject it
                 self.add_run(first, stop, 0)
             if searched > SEARCHED_BYTES_MAX:

@@ -71,7 +71,7 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
         try:
             data = zlib.decompressobj().decompress(urlsafe_b64decode(text + "=="), _UNPACKED_BYTES_MAX)
             return msgspec.msgpack.decode(data, type=Cursor)
-        except (ValueError, zlib.error, msgspec.DecodeError):
+        except ValueError, zlib.error, msgspec.DecodeError:
             raise ValueError("the start of the page is damaged, or is that of another list; begin with the first page") from None
 
 

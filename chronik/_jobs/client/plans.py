@@ -59,7 +59,7 @@ class Plan:
                 raise ValueError("its checksum was not reached")
             planned_group, planned_action, parts = msgspec.msgpack.decode(data, type=_Packed)
             targets = [Targets(topic, topic_id, partition, _spans(steps)) for topic, topic_id, partition, steps in parts]
-        except (ValueError, zlib.error, msgspec.DecodeError):
+        except ValueError, zlib.error, msgspec.DecodeError:
             raise ValueError("the plan is damaged or too large; make it again, and send it unchanged") from None
         if (planned_group, planned_action) != (group, action):
             raise ValueError("the plan was made for another group or action; make a new one")

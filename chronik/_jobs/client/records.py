@@ -85,7 +85,7 @@ class _Batch:
         if self._opened is not None:
             try:
                 return self._parse(self._opened, first, stop)
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 self._opened = None
         return [Record(offset, -1, None, None) for offset in range(first, stop)] if self.exists else []
 

@@ -82,7 +82,7 @@ def plan_reset(client: Client, group: str, offsets: Mapping[TopicPartition, int]
     """
     try:
         moves = {tp: _counted_move(client, group, tp, offset) for tp, offset in offsets.items()}
-    except (UnsupportedApiError, RefusedError):  # also for a user who may see offsets, but no jobs
+    except UnsupportedApiError, RefusedError:  # also for a user who may see offsets, but no jobs
         moves = _estimated_moves(client, group, offsets)
     if is_replay is None:
         repeats_jobs = any(move.repeats for move in moves.values())

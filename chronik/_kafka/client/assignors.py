@@ -32,7 +32,7 @@ def read_subscription(data: bytes) -> Iterator[str]:
         for _ in range(_HEAD.unpack_from(data)[1]):
             name, position = _read_name(data, position)
             yield name
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return
 
 
@@ -51,7 +51,7 @@ def read_assignment(data: bytes) -> Iterator[TopicPartition]:
             (count,) = struct.unpack_from(">i", data, position)
             yield from ((name, number) for number in struct.unpack_from(f">{count}i", data, position + 4))
             position += 4 + 4 * count
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return
 
 

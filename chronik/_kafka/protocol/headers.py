@@ -80,6 +80,6 @@ def _decode_unknown(view: Buffer, key: int, version: int, correlation_id: int, l
     if 0 <= key < _KEYS and version >= _FIRST_FLEXIBLE[key]:
         try:
             position = skip_tagged_fields(view, position, size)
-        except (ProtocolError, IndexError):
+        except ProtocolError, IndexError:
             position = size
     return key, version, correlation_id, client_id, position

@@ -61,5 +61,5 @@ def _newest_record(batch: bytes, codec: int) -> int:
     try:
         records = bytes(decompress(codec, batch[HEADER_BYTES:], DEFAULT_MAX_DECOMPRESSED_BYTES))
         return scan_records(records, fields[_RECORD_COUNT], fields[_BASE_TIMESTAMP]).max_timestamp
-    except (CompressionError, KafkaError):
+    except CompressionError, KafkaError:
         return int(fields[_BASE_TIMESTAMP])

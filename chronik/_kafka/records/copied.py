@@ -63,7 +63,7 @@ def next_run(data: memoryview, expected: int, term: int, limits: RunLimits) -> R
     while position < len(data) and batches < limits.batches:
         try:
             header = _checked(data[position:], expected, limits.batch_bytes)
-        except (UnusableBatchError, DamagedBatchError):
+        except UnusableBatchError, DamagedBatchError:
             if not batches:
                 raise
             break

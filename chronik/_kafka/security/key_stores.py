@@ -68,7 +68,7 @@ def read_store(path: str, password: str, trust: bool, key_password: str = "") ->
 
     try:
         store = pkcs12.load_pkcs12(data, password.encode() or None)
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ValueError(f"ssl.{'trust' if trust else 'key'}store.password is wrong, or {path} is neither PEM nor PKCS #12") from None
     others = store.additional_certs
     if trust and store.key is not None:  # Java does not trust the chain of a key. Those certificates have no alias, or their subject as one.

@@ -264,7 +264,7 @@ class Lake:
     def _storing(self, action: str) -> Iterator[None]:
         try:
             yield
-        except (SqlError, OvertakenError):
+        except SqlError, OvertakenError:
             raise
         except Exception as error:  # noqa: BLE001 - deltalake also raises plain Exceptions
             if isinstance(error, CommitFailedError) and self._has_newer_version():
@@ -274,7 +274,7 @@ class Lake:
     def _has_newer_version(self) -> bool:
         try:
             return DeltaTable(self.uri, storage_options=self._options).version() != self.version
-        except (DeltaError, OSError):
+        except DeltaError, OSError:
             return False
 
 

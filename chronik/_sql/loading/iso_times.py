@@ -41,6 +41,6 @@ def _are_all(values: pa.Array, form: pa.DataType) -> bool:
         return False
     try:
         texts.parsed(values, form)
-    except (pa.ArrowException, ValueError):  # such as 0000-00-00
+    except pa.ArrowException, ValueError:  # such as 0000-00-00
         return False
     return True

@@ -74,7 +74,7 @@ class ProtobufRowWriter(ProtobufWriter):
 def _from_fields(descriptor: Any, value: dict[str, Any]) -> Any:
     try:
         return ProtobufReader().read(GetMessageClass(descriptor)(**value))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return values.refuse(value, f"a valid {descriptor.full_name}")
 
 

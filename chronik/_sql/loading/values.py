@@ -127,7 +127,7 @@ def as_moment(value: Any, digits: int, is_zoned: bool) -> int:
     example = "a time with its zone, such as 2026-03-31T09:30:00Z" if is_zoned else "a time without a zone, such as 2026-03-31T09:30:00"
     try:
         moment = datetime.fromisoformat(_FRACTION.sub("", value)) if _ISO_DAY.match(value) else None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         moment = None
     if moment is None or (moment.tzinfo is not None) != is_zoned:
         refuse(value, example)
@@ -138,7 +138,7 @@ def as_moment(value: Any, digits: int, is_zoned: bool) -> int:
 def as_time_of_day(value: Any, digits: int) -> int:
     try:
         found = time.fromisoformat(_FRACTION.sub("", value)) if ":" in value else None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         found = None
     if found is None or found.tzinfo is not None:
         refuse(value, "a time of day such as 09:30:00")

@@ -103,7 +103,7 @@ class Planner:
     def _read(self, statement: str, tables: Tables) -> Risks | None:
         try:
             plan = json.loads(self._plan(statement, tables))
-        except (duckdb.Error, RecursionError):
+        except duckdb.Error, RecursionError:
             return None
         if plan["error"]:
             return None

@@ -75,7 +75,7 @@ class TopicRelay:
         page = self._store.read(self._topic, self._rows_max)
         try:
             return self._move(client, page)
-        except (ClientError, OSError):
+        except ClientError, OSError:
             self._planner = None  # another cluster may answer next, with other producers and schemas
             self._converter = Converter(self._topic, self._schemas)
             client.cache.expire()

@@ -59,7 +59,7 @@ class Converter:
             if error.status not in _REFUSED_SCHEMA:
                 raise
             self._refusals[schema] = str(error)
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             raise InvalidRowError("the column value_schema is not a JSON Schema") from None
 
 
@@ -73,7 +73,7 @@ def _headers(text: str) -> tuple[tuple[tuple[str, bytes | None], ...], bool]:
     """Return the headers of a column, and whether the record's id is among them. An empty id is left out."""
     try:
         found = {_checked(name): None if content is None else header_bytes(name, content) for name, content in _object(text, "headers").items()}
-    except (TypeError, UnicodeError):
+    except TypeError, UnicodeError:
         raise InvalidRowError('the column headers must have only texts, as in {"source": "web"}') from None
     if not found.get(ID_HEADER):
         found.pop(ID_HEADER, None)
@@ -88,7 +88,7 @@ def _checked(name: str) -> str:
 def _object(text: str, column: str) -> dict[str, str]:
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         found = None
     if not isinstance(found, dict):
         raise InvalidRowError(f"the column {column} is not a JSON object")

@@ -146,7 +146,7 @@ class _Sqlite(Transaction):
     def is_in_any(self) -> bool:
         try:
             return bool(self.connection.in_transaction)
-        except (ValueError, sys.modules["sqlite3"].ProgrammingError):  # it is closed
+        except ValueError, sys.modules["sqlite3"].ProgrammingError:  # it is closed
             return False
 
     async def state(self) -> State:

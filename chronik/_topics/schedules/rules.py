@@ -128,6 +128,6 @@ def _zone_of(zone: str | ZoneInfo | None) -> tzinfo:
         raise TypeError(f'zone is {zone!r}; give the name of a time zone, as in "Europe/Berlin"')
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         advice = 'write a name such as "Europe/Berlin". If this system has no time zones, install the Python package tzdata'
         raise ValueError(f"the time zone {name!r} is unknown; {advice}") from None

@@ -61,7 +61,7 @@ def _project_above(folder: Path) -> str | None:
         settings = tomllib.loads((folder / "pyproject.toml").read_text("utf-8"))
         name: str = (settings.get("project") or settings["tool"]["poetry"])["name"]
         return re.sub(r"[-_.]+", "-", name).lower()
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None if folder.parent == folder else _project_above(folder.parent)
 
 

@@ -104,7 +104,7 @@ class LimitedWriter(AvroWriter):
         _budget.set(Budget(VALUES_MAX))
         try:
             self.compile(avro)(value)
-        except (UnwritableError, RecursionError):
+        except UnwritableError, RecursionError:
             return False
         return True
 

@@ -39,7 +39,7 @@ def sketch(schema: Schema) -> int:
     try:
         document = normalize(msgspec.json.decode(without_comments(text)), "") if schema.schema_type == AVRO else msgspec.json.decode(text)
         return hash((schema.schema_type, sorted_json(document)))
-    except (msgspec.DecodeError, RecursionError, ValueError, LookupError, TypeError):
+    except msgspec.DecodeError, RecursionError, ValueError, LookupError, TypeError:
         return hash(text)
 
 

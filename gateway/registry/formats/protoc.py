@@ -49,7 +49,7 @@ def built_in(name: str) -> Files:
         return {}
     try:
         return _load(name)
-    except (ModuleNotFoundError, FileNotFoundError):
+    except ModuleNotFoundError, FileNotFoundError:
         return {}
 
 

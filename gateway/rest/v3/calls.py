@@ -58,8 +58,8 @@ class Call:
 
 def only(collection: Resource, what: str, **fields: Any) -> Resource:
     """The resource of a collection that has these fields."""
-    found: Resource
-    for found in collection["data"]:
+    resources: list[Resource] = collection["data"]
+    for found in resources:
         if all(found[name] == value for name, value in fields.items()):
             return found
     raise RestError(Code.NOT_FOUND, f"{what} not found; {collection['metadata']['self']} lists those that exist")

@@ -203,7 +203,7 @@ class SimTransport(Port):
         try:
             reader = self._source.open(group, index, term)
             writer = receiver.transport.receiver.open(group, index, term, reader.size) if receiver.up else None
-        except (OSError, WalError):
+        except OSError, WalError:
             writer = None
         if writer is None:
             self.process.clock.call_later(1, lambda: done(False))

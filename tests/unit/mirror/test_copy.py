@@ -139,7 +139,7 @@ def test_damaged_responses_give_only_whole_batches_of_the_source():
         data[random.randrange(len(data))] = random.randrange(256)
         try:
             run = next_run(memoryview(data)[: random.randrange(len(data))], 0, 1, LIMITS)
-        except (UnusableBatchError, DamagedBatchError):
+        except UnusableBatchError, DamagedBatchError:
             continue
         if run is not None:
             assert [record.value for record in read_batches(run.records)] == [b"0", b"0", b"1", b"1", b"2", b"2"][: 2 * run.batches]

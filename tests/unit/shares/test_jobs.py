@@ -122,7 +122,7 @@ def test_any_batch_is_divided_whole_or_refused():
         batch[random.choice((26, *range(HEADER_BYTES, HEADER_BYTES + 20)))] = random.randrange(256)
         try:
             opened = OpenBatch.of(batch, bytes(batch[HEADER_BYTES:]))
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             continue
         assert b"".join(opened.take(offset, 1, 0)[0] for offset in opened.offsets) == batch[HEADER_BYTES:]
 

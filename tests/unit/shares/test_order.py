@@ -98,7 +98,7 @@ def test_damaged_records_raise_only_the_errors_that_callers_catch(seed):
         try:
             opened = OpenBatch.of(batch, bytes(records))
             assert len(opened.keys(0, 8)) == len(opened.keys_and_headers(0, 8)) == 8
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             refused += 1
     assert 0 < refused < 300
 

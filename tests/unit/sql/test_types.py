@@ -4,14 +4,13 @@ import random
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
-from typing import Any, TypedDict, TypeVar
+from typing import Any, TypeAliasType, TypedDict, TypeVar
 from uuid import UUID
 
 import msgspec
 import pyarrow as pa
 import pydantic
 import pytest
-from typing_extensions import TypeAliasType
 
 import chronik
 from chronik._formats.text_types import read_types, write_types
@@ -43,7 +42,7 @@ class Order:
     lines: list[Line]
     fees: dict[str, Decimal]
     version: str
-    parent: "Order | None" = None
+    parent: Order | None = None
 
 
 class Payment(pydantic.BaseModel):
@@ -111,7 +110,7 @@ def test_tuples_aliases_and_fields_that_may_be_unset():
 
 
 class Endless(pydantic.RootModel):
-    root: "int | Endless"
+    root: int | Endless
 
 
 @pytest.mark.parametrize("annotation", ["random.Missing", "free text", "Missing"])

@@ -123,7 +123,7 @@ class Downloads:
             return self._archive.read(wanted.first)
         try:
             return self._archive.bucket.get(wanted.first.name, wanted.first.position, wanted.end)
-        except (DamagedObject, MissingObject):
+        except DamagedObject, MissingObject:
             return None
         except BucketError as error:
             raise BackupError(str(error)) from error

@@ -61,7 +61,7 @@ class Seeds:
         try:
             answer = await self._links.call_address(self.others[node].address, METHOD_STEP, msgspec.msgpack.encode(order), STEP_TIMEOUT_MS)
             return msgspec.msgpack.decode(answer, type=Status)
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             return None
 
     async def _serve_info(self, _sender: int, _payload: bytes) -> bytes:

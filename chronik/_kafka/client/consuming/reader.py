@@ -42,7 +42,7 @@ class Reader:
         """
         return (found for found in self.steps(dict(offsets), follow) if found)
 
-    def steps(self, offsets: dict[int, int], follow: bool) -> Generator[list[Found], None, None]:
+    def steps(self, offsets: dict[int, int], follow: bool) -> Generator[list[Found]]:
         """Like `read`, but it also yields when a response has no records, and moves `offsets` past what it has yielded."""
         offsets |= {number: max(offset, self.first[number]) for number, offset in offsets.items()}
         with self._fetcher:

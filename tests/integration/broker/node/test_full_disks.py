@@ -45,7 +45,7 @@ def on_small_disks(directory: Path, sizes_mib: Sequence[int], environment: dict[
             if size_mib:
                 try:
                     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", data], check=True, capture_output=True)
-                except (OSError, subprocess.CalledProcessError):
+                except OSError, subprocess.CalledProcessError:
                     pytest.skip("needs root, to mount file systems")
                 stack.callback(subprocess.run, ["umount", "--lazy", data], check=True)
         yield stack.enter_context(cluster)

@@ -117,7 +117,7 @@ class Follower:
                             assert int(record["value"]) == self.counts[record["partition"]], (record, self.counts)
                             self.counts[record["partition"]] += 1
                         position |= message["position"]
-            except (OSError, WebSocketException):
+            except OSError, WebSocketException:
                 await asyncio.sleep(random.uniform(0.2, 2.0))
 
 
