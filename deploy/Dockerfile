@@ -1,5 +1,5 @@
 # The image of one node. Build it in the root of the repository:  docker build -f deploy/Dockerfile -t chronik .
-ARG BASE=python:3.11-slim
+ARG BASE=python:3.14-slim
 FROM $BASE AS build
 WORKDIR /source
 COPY pyproject.toml setup.py constraints.txt README.md ./

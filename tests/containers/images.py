@@ -12,8 +12,9 @@ from tests.containers import machine, programs
 from tests.containers.programs import run
 
 ROOT = Path(__file__).resolve().parents[2]
-BASE = "python:3.11-slim"
-STAND_IN = "stand-in-for-python:3.11-slim"
+PYTHON = "3.14"
+BASE = f"python:{PYTHON}-slim"
+STAND_IN = f"stand-in-for-{BASE}"
 CURRENT = f"chronik:{chronik.__version__}"
 RELEASE_0_4 = "635cd293"
 PREVIOUS = "chronik:0.4.0"
@@ -28,7 +29,7 @@ def exists(image):
 def choose_base():
     if not exists(STAND_IN) and subprocess.run(["docker", "pull", BASE], check=False).returncode == 0:
         return BASE
-    print(f"{BASE} could not be pulled. The images are built on a STAND-IN: Debian 12 with Debian's Python 3.11.", flush=True)
+    print(f"{BASE} could not be pulled. The images are built on a STAND-IN: Debian 12 with conda-forge's Python {PYTHON}.", flush=True)
     if not exists(STAND_IN):
         _make_stand_in(machine.state() / "base")
     return STAND_IN
@@ -36,9 +37,13 @@ def choose_base():
 
 def _make_stand_in(root):
     """Like the real base, it has no compiler and no bytecode. It gets this machine's way to Python's packages."""
-    packages = "python3,python3-venv,python3-dev,python-is-python3,ca-certificates,netbase,tzdata"
+    packages = "ca-certificates,netbase,tzdata"
     run(["debootstrap", "--variant=minbase", f"--include={packages}", "bookworm", root], seconds=BUILD_S)
-    for folder in [*root.glob("usr/lib/python3*/**/__pycache__"), root / "var/cache/apt", root / "var/lib/apt/lists"]:
+    place = ["--prefix", root / "opt/python", "--relocate-prefix", "/opt/python", "--always-copy"]
+    run(["micromamba", "create", "--quiet", "--yes", *place, "--override-channels", "--channel", "conda-forge", f"python={PYTHON}"], seconds=BUILD_S)
+    for name in ("python", "python3"):
+        (root / "usr/local/bin" / name).symlink_to("/opt/python/bin/python")
+    for folder in [*root.glob("opt/python/lib/**/__pycache__"), root / "var/cache/apt", root / "var/lib/apt/lists"]:
         shutil.rmtree(folder)
     shutil.copy(ssl.get_default_verify_paths().cafile, root / "etc/pip.crt")
     index = subprocess.run([sys.executable, "-m", "pip", "config", "get", "global.index-url"], capture_output=True, text=True, check=False).stdout

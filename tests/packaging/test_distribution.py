@@ -1,5 +1,6 @@
 """What is given to others: source distribution, pure wheel, dependencies with wheels for ordinary machines, and the workflow for GitHub."""
 
+import ast
 import os
 import shutil
 import subprocess
@@ -37,6 +38,16 @@ def test_actionlint_accepts_the_workflow():
 
 def test_the_workflow_tests_each_python_of_the_metadata():
     assert yaml.safe_load(WORKFLOW.read_text())["jobs"]["quick"]["strategy"]["matrix"]["python"] == PYTHONS
+
+
+@pytest.mark.parametrize("script", ["setup.py", "client/setup.py"])
+def test_a_build_with_an_older_python_names_the_version_that_it_needs(script):
+    for path in {"setup.py", script}:
+        ast.parse((CHECKOUT / path).read_text(), feature_version=(3, 11))
+    program = f"import runpy, setuptools, sys; sys.version_info = (3, 13, 9); runpy.run_path({script!r}, run_name='__main__')"
+    done = subprocess.run([sys.executable, "-c", program], cwd=CHECKOUT, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert done.stderr.startswith(f"Chronik needs Python {PYTHONS[0]} or later")
 
 
 @pytest.mark.long

@@ -20,8 +20,7 @@ from packaging.requirements import Requirement
 from chronik._packages import CHECKOUT, VARIABLE
 from tests.packaging.build import clean_environment
 
-PYTHON = "3.13"
-"""Python 3.12 needs a function that Wine 8 lacks."""
+PYTHON = "3.14"
 FOLDER = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "chronik-windows")
 BASE = FOLDER / "python"
 VENV = FOLDER / "venv"

@@ -1,6 +1,6 @@
 """`python -m tests.conformance.django_apps [NAME ...]`: Wagtail on `chronik.django`; pretalx, pretix and Airflow on Celery. Each has three nodes.
 
-Downloads go to `~/.cache/chronik-applications`. Redis and Python 3.13 come from conda-forge if they are missing. Those on Celery
+Downloads go to `~/.cache/chronik-applications`. Redis and Python 3.14 come from conda-forge if they are missing. Those on Celery
 need PostgreSQL. The exit status is 0 if none has failed.
 """
 

@@ -20,7 +20,7 @@ FOREIGN_VARIABLES = ("PYTHON", "CHRONIK", "DJANGO", "CELERY", "PRETALX", "PRETIX
 
 def install(requirement):
     """Install it with the light build of this checkout, and return the environment's Python. Later runs use the environment again."""
-    python = sys.executable if sys.version_info[:2] in ((3, 13), (3, 14)) else conda.python("3.13", CACHE)
+    python = sys.executable if sys.version_info[:2] == (3, 14) else conda.python("3.14", CACHE)  # Airflow refuses 3.15
     environment = CACHE / re.sub(r"(\[.*])?==", "-", requirement)
     uv = [sys.executable, "-m", "uv", "--quiet", "--no-config"]
     subprocess.run([*uv, "venv", "--allow-existing", "--python", python, environment], check=True)

@@ -10,7 +10,7 @@ from tests.conformance.django_apps.services import mail_sink, redis_url
 from tests.support.processes import ProcessCluster
 from tools.harness.postgres import Postgres, find_programs
 
-REQUIREMENT = "pretix==2026.10.1"
+REQUIREMENT = "pretix==2026.10.2"
 SETUP = """
 import os
 import django
