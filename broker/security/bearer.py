@@ -38,7 +38,7 @@ class UnknownKeyError(LoginError):
 class SigningKey(NamedTuple):
     key_id: object
     algorithms: tuple[str, ...]
-    public_key: Any
+    public_fields: dict[str, Any]
 
 
 def parse_keys(document: bytes) -> list[SigningKey]:
@@ -53,10 +53,11 @@ def parse_keys(document: bytes) -> list[SigningKey]:
     for entry in entries:
         with suppress(*_INVALID):
             algorithms = tuple(name for name in _ALGORITHMS[entry["kty"]] if entry.get("alg", name) == name)
-            key = jwt.PyJWK({name: entry[name] for name in _PUBLIC_FIELDS if name in entry}).key
+            public_fields = {name: entry[name] for name in _PUBLIC_FIELDS if name in entry}
+            key = jwt.PyJWK(public_fields).key
             weak = entry["kty"] == "RSA" and key.key_size < RSA_BITS_MIN
             if algorithms and entry.get("use", "sig") == "sig" and not weak:
-                keys.append(SigningKey(entry.get("kid"), algorithms, key))
+                keys.append(SigningKey(entry.get("kid"), algorithms, public_fields))
     return keys
 
 
@@ -65,7 +66,9 @@ def check_token(token: str, issuer: Issuer, keys: Sequence[SigningKey], now_ms: 
     if len(token) > TOKEN_CHARACTERS_MAX:
         raise LoginError(f"the token has more than {TOKEN_CHARACTERS_MAX} characters")
     try:
-        claims = _claims(token, issuer, _keys_for(jwt.get_unverified_header(token), keys))
+        header = jwt.get_unverified_header(token)
+        fitting = _keys_for(header, keys)
+        claims = _claims(token, issuer, fitting, header["alg"])
         _check_times(claims)
         left_ms = int(claims["exp"]) * 1000 - now_ms
     except jwt.ExpiredSignatureError:
@@ -87,13 +90,13 @@ def check_token(token: str, issuer: Issuer, keys: Sequence[SigningKey], now_ms: 
     return Identity(user, "issuer", min(left_ms, LIFETIME_MS_MAX))
 
 
-def _claims(token: str, issuer: Issuer, keys: Sequence[SigningKey]) -> dict[str, Any]:
+def _claims(token: str, issuer: Issuer, keys: Sequence[SigningKey], algorithm: str) -> dict[str, Any]:
     """A token without `kid` may fit several keys. As in Kafka, `iat` may be in the future."""
     for key in keys:
         with suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError):
             return jwt.decode(
                 token,
-                key.public_key,
+                jwt.PyJWK(key.public_fields, algorithm),
                 algorithms=key.algorithms,
                 audience=issuer.audiences,
                 issuer=issuer.name or None,

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+import warnings
 from dataclasses import replace
 from random import Random
 
@@ -33,6 +34,12 @@ def test_user_and_lifetime(issuer):
     assert check(issuer, issuer.token("ann", aud=["shop", "kafka"], exp=10**30))[:3] == ("ann", "issuer", LIFETIME_MS_MAX)
     assert check(issuer, issuer.token("17", name="bob"), user_claim="name").user == "bob"
     assert 0 < check(issuer, issuer.token("ann", iat=1, exp=time.time() - 60), skew_s=600).lifetime_ms < 570_000
+
+
+def test_a_check_uses_nothing_that_pyjwt_will_remove(issuer):
+    token = issuer.token("ann")
+    with warnings.catch_warnings(action="error"):
+        assert check(issuer, token).user == "ann"
 
 
 def test_flawed_tokens_are_refused(issuer):
