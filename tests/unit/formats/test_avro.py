@@ -212,6 +212,8 @@ def test_damaged_data_is_refused_or_read_as_by_fastavro():
             del found["fixed_decimal"], expected["fixed_decimal"]  # fastavro rounds it to its precision
             if isinstance(expected["duration"], bytes):  # from an older fastavro
                 del found["duration"], expected["duration"]
+            if isinstance(expected["fixed_uuid"], UUID):  # from a newer one
+                expected["fixed_uuid"] = expected["fixed_uuid"].bytes
             assert spelled(found) == spelled(expected)
             compared += 1
     assert compared > 50
