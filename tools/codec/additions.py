@@ -1,6 +1,6 @@
-"""Keys and versions of Kafka 4.4 that kafka-python and kio lack, written as changes to their definitions.
+"""Versions of Kafka 4.4 that kafka-python lacks, and defaults that kio lacks, written as changes to their definitions.
 
-A change applies only while its version is missing; delete it when the libraries have caught up. `tests/conformance/definitions.py` compares
+A version is added only while it is missing; delete it when kafka-python has caught up. `tests/conformance/definitions.py` compares
 the result with Kafka's own definitions.
 """
 
@@ -46,22 +46,6 @@ def _null_by_default(struct: StructSchema, *paths: str) -> StructSchema:
     return struct
 
 
-_NODE = StructSchema(
-    "TopologyDescriptionNode",
-    (
-        _field("name", "string"),
-        _field("node_type", "int8"),
-        _field("source_topics", "string", array=True),
-        _field("sink_topic", "string", null=True),
-        _field("stores", "string", array=True),
-        _field("successors", "string", array=True),
-    ),
-)
-_SUBTOPOLOGY = StructSchema("TopologyDescriptionSubtopology", (_field("subtopology_id", "string"), _field("nodes", _NODE, array=True)))
-_STORE = StructSchema("TopologyDescriptionGlobalStore", (_field("source", _NODE), _field("processor", _NODE)))
-_TOPOLOGY = StructSchema("TopologyDescription", (_field("subtopologies", _SUBTOPOLOGY, array=True), _field("global_stores", _STORE, array=True)))
-
-
 def _api_versions(request: StructSchema, response: StructSchema) -> Roots:
     expected = _field("cluster_id", "string", 5, null=True), _field("node_id", "int32", 5, default=-1)
     return _after(request, "client_software_version", *expected), response
@@ -81,42 +65,19 @@ def _delete_groups(request: StructSchema, response: StructSchema) -> Roots:
 def _streams_group_heartbeat(request: StructSchema, response: StructSchema) -> Roots:
     tasks = ("active_tasks", "standby_tasks", "warmup_tasks")
     request = _null_by_default(request, *tasks, "client_tags", "task_offsets", "task_end_offsets")
-    response = _null_by_default(response, *tasks, "partitions_by_user_endpoint")
-    response = _edit(response, "acceptable_recovery_lag", lambda lag: (replace(lag, name=f"{lag.name}_legacy", versions=Versions(0, 0)),))
-    response = _after(response, "task_offset_interval_ms", _field("acceptable_recovery_lag", "int64", 1, default=-1))
-    return request, _after(response, "warmup_tasks", _field("topology_description_required", "bool", 1))
+    return request, _null_by_default(response, *tasks, "partitions_by_user_endpoint")
 
 
 def _streams_group_describe(request: StructSchema, response: StructSchema) -> Roots:
-    request = _after(request, "include_authorized_operations", _field("include_topology_description", "bool", 1))
-    return request, _after(
-        _null_by_default(response, "groups.topology.subtopologies"),
-        "groups.authorized_operations",
-        _field("topology_description", _TOPOLOGY, 1, null=True),
-        _field("topology_description_status", "int8", 1),
-        _field("assignor_name", "string", 1, null=True),
-    )
+    return request, _null_by_default(response, "groups.topology.subtopologies")
 
 
 _NEW_VERSIONS = {
     18: (5, _api_versions),
     28: (6, _txn_offset_commit),
     42: (3, _delete_groups),
-    88: (1, _streams_group_heartbeat),
-    89: (1, _streams_group_describe),
 }
-_NEW_KEYS = {
-    93: (
-        "StreamsGroupTopologyDescriptionUpdate",
-        (_field("group_id", "string"), _field("member_id", "string"), _field("topology_epoch", "int32"), _field("topology_description", _TOPOLOGY)),
-    ),
-    94: ("UnregisterController", (_field("controller_id", "int32"),)),
-}
-_OUTCOME = (_field("throttle_time_ms", "int32"), _field("error_code", "int16"), _field("error_message", "string", null=True))
-
-
-def _new_message(key: int, name: str, fields: tuple[Field, ...]) -> MessageSchema:
-    return MessageSchema(name, key, Versions(0, 0), Versions(0, NO_LAST), StructSchema(name, fields))
+_DEFAULTS = {88: _streams_group_heartbeat, 89: _streams_group_describe}
 
 
 def completed(known: Mapping[int, Pair]) -> dict[int, Pair]:
@@ -128,8 +89,10 @@ def completed(known: Mapping[int, Pair]) -> dict[int, Pair]:
             versions = Versions(request.versions.first, version)
             asked, answered = change(request.root, response.root)
             pairs[key] = replace(request, versions=versions, root=asked), replace(response, versions=versions, root=answered)
-    for key, (name, fields) in _NEW_KEYS.items():
-        pairs.setdefault(key, (_new_message(key, f"{name}Request", fields), _new_message(key, f"{name}Response", _OUTCOME)))
+    for key, change in _DEFAULTS.items():
+        request, response = pairs[key]
+        asked, answered = change(request.root, response.root)
+        pairs[key] = replace(request, root=asked), replace(response, root=answered)
     return pairs
 
 

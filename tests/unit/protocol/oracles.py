@@ -292,10 +292,8 @@ def _kio_fields(cls: Any) -> dict[str, Any]:
     import dataclasses
 
     fields = {field.name + ("_ms" if field.metadata.get("kafka_type") in _WITH_UNIT else ""): field for field in dataclasses.fields(cls)}
-    if cls.__name__ == "StreamsGroupHeartbeatResponse":
-        fields.setdefault("acceptable_recovery_lag_legacy", fields.get("acceptable_recovery_lag"))  # its name since Kafka 4.4
     if cls.__name__ == "TxnOffsetCommitRequest":
-        fields.setdefault("generation_id", fields.get("generation_id_or_member_epoch"))  # the same
+        fields.setdefault("generation_id", fields.get("generation_id_or_member_epoch"))  # its name since Kafka 4.4
     return fields
 
 
