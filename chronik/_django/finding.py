@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from annotationlib import Format
 from importlib import import_module
 from typing import Any
 
@@ -26,7 +27,7 @@ def find_task(call: DjangoCall) -> Any:
         raise UnknownTaskError(f"{call.task} is not a task; @task must be the outermost decorator of a function at the top of its module")
     context = [None] if task.takes_context else []
     try:
-        inspect.signature(task.func, follow_wrapped=False).bind(*context, *call.args, **call.kwargs)
+        inspect.signature(task.func, follow_wrapped=False, annotation_format=Format.FORWARDREF).bind(*context, *call.args, **call.kwargs)
     except TypeError as error:
         raise UnknownTaskError(f"the arguments do not fit the task {call.task}: {error}") from None
     return task

@@ -6,7 +6,6 @@ which can still do something about it. A part that only loses its type in JSON i
 
 from __future__ import annotations
 
-import inspect
 import json
 import re
 from codecs import BOM_UTF8
@@ -99,11 +98,9 @@ class WithPydantic:
         self._report = report
         self._adapter: TypeAdapter[Any] = TypeAdapter(kind)
         self._has_decimals = "'decimal'" in repr(self._adapter.core_schema)
-        has_fallback = "fallback" in inspect.signature(self._adapter.dump_json).parameters  # since pydantic 2.11
-        self._options: dict[str, Any] = {"fallback": plain_value} if has_fallback else {}
 
     def encode(self, value: Any) -> bytes | None:
-        data = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False, **self._options)
+        data = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False, fallback=plain_value)
         compare(value, self.decode(data), self._report)
         return None if value is None else data
 

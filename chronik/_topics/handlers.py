@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from random import SystemRandom
@@ -85,11 +86,16 @@ class TaskRunner:
 declared: list[Handler] = []
 
 
+def _signature(function: Function) -> inspect.Signature:
+    """Annotations may name what is defined later, or only imported for type checkers."""
+    return inspect.signature(function, follow_wrapped=False, annotation_format=Format.FORWARDREF)
+
+
 def takes_record(function: Function) -> bool:
     """Whether it needs a second argument. Raises TypeError for a function that cannot be a handler."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"handler {name_of(function)} has a yield, so calling it would not run it")
-    signature = inspect.signature(function, follow_wrapped=False)
+    signature = _signature(function)
     for count in (1, 2):
         try:
             signature.bind(*range(count))
@@ -113,7 +119,7 @@ def _wraps_one_with_record(function: Function, signature: inspect.Signature) -> 
 
 def warn_of_second_argument(function: Function) -> None:
     """Warn if a function that gets the record seems to expect a second value, as the tasks of other queues do."""
-    signature = inspect.signature(function, follow_wrapped=False)
+    signature = _signature(function)
     if _wraps_one_with_record(function, signature):
         warn_of_second_argument(function.__wrapped__)  # type: ignore[attr-defined]
         return

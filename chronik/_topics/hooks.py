@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from annotationlib import Format
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
@@ -57,7 +58,7 @@ def _hook(function: Callable[..., Any], parameters: tuple[str, ...]) -> Hook:
     if not is_async and not inspect.isgeneratorfunction(inner):
         raise TypeError(f"hook {name_of(function)} has no yield; write one where the handlers should run")
     try:
-        inspect.signature(function).bind(*parameters)
+        inspect.signature(function, annotation_format=Format.FORWARDREF).bind(*parameters)
     except TypeError:
         raise TypeError(f"hook {name_of(function)} must take {' and '.join(parameters) or 'no argument'}") from None
     if inspect.isasyncgenfunction(function):

@@ -178,8 +178,6 @@ def subclass(base):
     ids=range(15),
 )
 def test_a_subclass_or_lazy_text_arrives_as_the_plain_value(library, value, plain, caplog):
-    if library == "pydantic" and tuple(map(int, pydantic.VERSION.split(".")[:2])) < (2, 11):
-        pytest.skip("lazy texts need pydantic 2.11")
     other = {"paid": Paid | None} if library == "pydantic" else {}
     kind = typing_extensions.TypedDict("Kind", {"field": type(plain), **other}, total=False)
     found = read(kind, stored(kind, {"field": value}))["field"]

@@ -1,4 +1,5 @@
 import asyncio
+from typing import TYPE_CHECKING
 
 import django
 from asgiref.sync import sync_to_async
@@ -11,6 +12,9 @@ if django.VERSION >= (6, 0):
 else:
     import django_tasks as api
 
+if TYPE_CHECKING:
+    from django.tasks import TaskContext
+
 calls = []
 
 
@@ -21,7 +25,7 @@ def note(*args, **kwargs):
 
 
 @api.task(queue_name="mail", takes_context=True)
-def mail(context, failures, how="raise"):
+def mail(context: TaskContext, failures, how="raise"):
     calls.append((context.attempt, context.task_result))
     if context.attempt <= failures:
         raise {"raise": OSError("no server"), "reject": chronik.Reject("no address"), "retry": chronik.Retry(after=0)}[how]
