@@ -10,7 +10,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 
-CHECK_PYTHON = $(PYTHON) -c 'import sys; sys.exit("Python 3.14 or later is needed; set PYTHON=python3.14" if sys.version_info < (3, 14) else 0)'
+CHECK_PYTHON = $(1) -c 'import sys; sys.exit("Python 3.14 or later is needed; $(2)" if sys.version_info < (3, 14) else 0)'
 PIP_OPTIONS := --quiet --disable-pip-version-check --prefer-binary
 WITH_PIP = { test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV); } && PIP_CONSTRAINT=constraints.txt $(BIN)/python -m pip install $(PIP_OPTIONS)
 # uv installs five times as fast. It does not read pip's configuration, so it gets the index from there.
@@ -19,7 +19,8 @@ WITH_UV = export PATH="$$PATH:$(BIN)" UV_INDEX_URL="$${UV_INDEX_URL:-$${PIP_INDE
 	&& uv pip install --quiet --python $(BIN)/python --constraints constraints.txt pip
 
 define INSTALL
-@$(CHECK_PYTHON)
+@$(call CHECK_PYTHON,$(PYTHON),set PYTHON=python3.14)
+@test ! -x $(BIN)/python || $(call CHECK_PYTHON,$(BIN)/python,$(VENV) has an older one. Delete it: rm -r $(VENV))
 @echo "Installing Chronik into $(VENV)"
 @test -x $(BIN)/python || $(PYTHON) -m venv --without-pip $(VENV)
 @($(WITH_UV) $(1)) || { echo "uv could not install it, so pip does, which takes a minute"; $(WITH_PIP) $(1); }

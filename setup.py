@@ -25,7 +25,7 @@ from setuptools.errors import BaseError, CCompilerError
 
 # An installer reads `requires-python` only after this file has run, and an older Python cannot parse what it imports.
 if sys.version_info < (3, 14):  # noqa: UP036
-    sys.exit(f"Chronik needs Python 3.14 or later, and this is {sys.version.split()[0]}. Make a new environment: python3.14 -m venv DIRECTORY")
+    sys.exit(f"Chronik needs Python 3.14 or later, and this is {sys.version.split()[0]}. Make a new environment: python3.14 -m venv NEW_DIRECTORY")
 
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from chronik._packages import PACKAGES, PLACE, VARIABLE
