@@ -9,6 +9,7 @@ import pytest
 
 from broker.coordinator.transactions.state import Transaction, TransactionState
 from broker.handlers import list_transactions
+from broker.io.steps import TURN
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.protocol._generated.list_transactions import ListTransactionsRequest, ListTransactionsResponse
 from tests.unit.handlers.fakes import World
@@ -85,9 +86,9 @@ async def test_listing_many_ids_does_not_block_the_event_loop(pattern: str | Non
             await asyncio.sleep(0)
 
     counting = asyncio.ensure_future(count())
-    world = world_with(*(f"{number}" + "a" * 200 for number in range(3000)))
+    world = world_with(*(f"{number}" + "a" * 200 for number in range(6 * TURN)))
     error, found = await ask(world, transactional_id_pattern=pattern)
-    assert (error, len(found)) == (0, 0 if pattern else 3000)
+    assert (error, len(found)) == (0, 0 if pattern else 6 * TURN)
     counting.cancel()
     assert turns > 4
 
