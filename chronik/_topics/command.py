@@ -33,7 +33,7 @@ from chronik._topics.processes.guard import Guard
 from chronik._topics.processes.link import link_to_parent
 from chronik._topics.processes.logs import set_up_log
 from chronik._topics.processes.rules import EXIT_S, FAILED, USAGE, stop_signals
-from chronik._topics.processes.stopping import Stop
+from chronik._topics.processes.stopping import Interruption, Stop
 from chronik._topics.processes.supervised import Supervised
 from chronik._topics.running import WATCH_S, wait_for_failure, working
 from chronik._topics.schedules.workers import worker_for
@@ -53,6 +53,8 @@ def main() -> NoReturn:
         _exit(FAILED, error)
     except _extras.MissingExtraError as error:
         _exit(USAGE, error)
+    except Interruption as interruption:  # Python would take it for Ctrl-C: it would print a traceback, and ignore the code
+        sys.exit(interruption.code)
     log.info("Stopped")
     sys.exit(0)
 

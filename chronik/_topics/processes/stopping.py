@@ -24,7 +24,7 @@ log = logging.getLogger("chronik")
 INTERRUPT_S = 0.25
 
 
-class _Interruption(SystemExit, KeyboardInterrupt):
+class Interruption(SystemExit, KeyboardInterrupt):
     """Ends the main thread with an exit code. As a KeyboardInterrupt, it is no failure of the call in which it is raised."""
 
 
@@ -130,7 +130,7 @@ class Stop:
         """Only the main thread runs them, as Python exits. So interrupt each wait on its way there: a blocked loop, a lifespan, a stuck thread."""
         atexit.register(setattr, self, "_runs_hooks", True)  # the last hook runs first
         report = sys.unraisablehook  # Python would print the interruption of its wait for threads
-        sys.unraisablehook = lambda error: None if error.exc_type is _Interruption else report(error)
+        sys.unraisablehook = lambda error: None if error.exc_type is Interruption else report(error)
         self._exit_code = code
         for _ in range(round(HOOKS_S / INTERRUPT_S)):
             if not self._runs_hooks:
@@ -153,7 +153,7 @@ class Stop:
 
     def _receive(self, number: int, _frame: object) -> None:
         if self._exit_code is not None and not self._runs_hooks:
-            raise _Interruption(self._exit_code)
+            raise Interruption(self._exit_code)
         if self._exit_code is not None or not self._echoes.is_new_request():
             return
         if number in self._received:

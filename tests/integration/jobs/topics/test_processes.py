@@ -316,7 +316,7 @@ def test_a_process_that_is_replaced_for_a_blocked_loop_runs_its_hooks(shop, deaf
         (reason,) = reasons(shop.kafka, "timed", 1)
         shop.wait_for("has exited with 1")
     assert re.search("the first hook has run.*the second hook has run", shop.log, re.DOTALL), shop.log
-    assert reason.startswith("TimeoutError") and len(shop.calls("hang")) == 1 and "_Interruption" not in shop.log
+    assert reason.startswith("TimeoutError") and len(shop.calls("hang")) == 1 and "Interruption" not in shop.log
 
 
 @pytest.mark.slow
@@ -328,7 +328,7 @@ def test_a_process_with_a_stuck_thread_of_asyncio_runs_its_hooks(shop, flags):
         reasons(shop.kafka, "timed", 1)
         process.terminate()
         assert process.wait(WAIT_S) == 0
-    assert "_Interruption" not in shop.log
+    assert "Interruption" not in shop.log
     assert re.search("some work has not ended.*the first hook has run.*the second hook has run", shop.log, re.DOTALL), shop.log
 
 
