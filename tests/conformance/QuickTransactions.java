@@ -21,6 +21,9 @@ public class QuickTransactions {
                 producer.send(new ProducerRecord<>(arguments[1], "aborted " + round));
                 producer.abortTransaction();
             }
+        } catch (RuntimeException error) {
+            error.printStackTrace(); // the launcher of Java 25 fails to print an exception without a stack trace, as Kafka's are
+            System.exit(1);
         }
         System.out.println("DONE");
     }
