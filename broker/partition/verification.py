@@ -100,12 +100,21 @@ class TransactionGate:
         if verification.waiting is None:
             return
         if not error and not verification.valid:
-            error, message = ErrorCode.INVALID_TXN_STATE, "the transaction ended before the batch arrived"
+            error = ErrorCode.INVALID_PRODUCER_EPOCH if self._is_fenced(verification) else ErrorCode.INVALID_TXN_STATE
+            message = "the transaction ended before the batch arrived"
         waiting, verification.waiting = verification.waiting, None
         if error and self._known.get(verification.producer_id) is verification:
             del self._known[verification.producer_id]
         for then in waiting:
             then(error, message, None if error else verification)
+
+    def _is_fenced(self, verification: Verification) -> bool:
+        """Whether a newer epoch of the producer has reached this partition. Clients recover from that, but not all from INVALID_TXN_STATE."""
+        in_log = self._producers.find(verification.producer_id)
+        if in_log is not None and in_log.epoch > verification.epoch:
+            return True
+        successor = self._known.get(verification.producer_id)
+        return successor is not None and successor.epoch > verification.epoch
 
     def is_verified(self, producer_id: int, epoch: int) -> bool:
         """Whether the coordinator has confirmed the transaction, and no marker has ended it since."""

@@ -264,7 +264,23 @@ def test_next_transaction_may_start_before_the_previous_marker(leader: Verified)
     late = leader.send(transactional(0, producer_id=8, epoch=1), add=True)
     leader.mark(False, 8, epoch=2)
     leader.questions[1][1](ErrorCode.NONE, "")
-    assert late[0].error is ErrorCode.INVALID_TXN_STATE
+    assert late[0].error is ErrorCode.INVALID_PRODUCER_EPOCH
+
+
+@pytest.mark.parametrize("add", [False, True])
+@pytest.mark.parametrize("overtaken_by", ["marker", "committed marker", "batch", "marker and batch"])
+def test_batch_that_a_newer_epoch_overtakes_is_fenced(leader: Verified, overtaken_by: str, add: bool) -> None:
+    """As in Kafka. Kafka Streams recovers from INVALID_PRODUCER_EPOCH, but not from INVALID_TXN_STATE."""
+    leader.instant = None
+    late = leader.send(transactional(0), add)
+    if "marker" in overtaken_by:
+        leader.mark(False, epoch=1, settle="committed" in overtaken_by)
+    if "batch" in overtaken_by:
+        leader.send(transactional(0, epoch=1), add)
+    end_offset = leader.partition.log_end_offset
+    leader.questions[0][1](ErrorCode.NONE, "")
+    assert late[0].error is ErrorCode.INVALID_PRODUCER_EPOCH
+    assert leader.partition.log_end_offset == end_offset
 
 
 def test_batch_without_verification_is_refused(leader: Verified) -> None:
