@@ -1,3 +1,4 @@
+import java.time.Duration;
 import java.util.Map;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
@@ -6,6 +7,9 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /**
  * Commits and aborts in turn without a pause: each abort comes while the markers of the commit before are being written. Arguments: bootstrap
  * servers, topic, rounds.
+ *
+ * <p>The client can send EndTxn before a record that it has not waited for (docs/reference/client-issues.md). A commit here waits for its record. An
+ * abort must not wait, so its record may enter the next transaction. The program then prints "LATE" and the round.
  */
 public class QuickTransactions {
     public static void main(String[] arguments) {
@@ -16,11 +20,16 @@ public class QuickTransactions {
             for (int round = 0; round < rounds; round++) {
                 producer.beginTransaction();
                 producer.send(new ProducerRecord<>(arguments[1], "committed " + round));
+                producer.flush();
                 producer.commitTransaction();
                 producer.beginTransaction();
-                producer.send(new ProducerRecord<>(arguments[1], "aborted " + round));
+                var aborted = producer.send(new ProducerRecord<>(arguments[1], "aborted " + round));
                 producer.abortTransaction();
+                if (!aborted.isDone()) {
+                    System.out.println("LATE " + round);
+                }
             }
+            producer.close(Duration.ZERO); // a late record of the last round would never be sent
         } catch (RuntimeException error) {
             error.printStackTrace(); // the launcher of Java 25 fails to print an exception without a stack trace, as Kafka's are
             System.exit(1);

@@ -337,8 +337,14 @@ def quick_transactions(c: Cluster) -> None:
         raise Failed(output[-700:])
     command = ["--topic", "quick", "--from-beginning", "--isolation-level", "read_committed", "--timeout-ms", "10000"]
     seen = [line for line in c.tool(f"{TOOLS}.consumer.ConsoleConsumer", *command, status=None).splitlines() if line.startswith(("comm", "abort"))]
-    if seen != [f"committed {number}" for number in range(rounds)]:
-        raise Failed(f"a read_committed consumer saw {len(seen)} of {rounds} records: {seen[:3]} …")
+    late = {int(number) for number in re.findall(r"(?m)^LATE (\d+)$", output)}
+    expected = []
+    for number in range(rounds):
+        if number - 1 in late:  # the client has put this record into the next transaction
+            expected.append(f"aborted {number - 1}")
+        expected.append(f"committed {number}")
+    if seen != expected:
+        raise Failed(f"a read_committed consumer saw {len(seen)} of {len(expected)} records: {seen[:3]} …")
 
 
 CHECKS: dict[str, Callable[[Cluster], None]] = {
