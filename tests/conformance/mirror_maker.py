@@ -18,7 +18,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 from tests.chaos.history import check
 from tests.chaos.run import TOPIC, Load, read_final
@@ -79,7 +80,14 @@ def change_leaders(cluster: ProcessCluster, by_kill: bool) -> None:
             wait_until("a transfer", lambda move=move: successor.post("/admin/cluster/transfer-leader", **move)[0] == 200)
 
 
+def has_records_everywhere(cluster: ProcessCluster) -> bool:
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+    ends = admin.list_offsets({TopicPartition(TOPIC, partition): OffsetSpec.latest() for partition in range(PARTITIONS)})
+    return all(end.result(WAIT_S).offset > 0 for end in ends.values())
+
+
 def values_of(cluster: ProcessCluster) -> dict[int, list[bytes]]:
+    """Read the topic when its writers have stopped. Under load, its partitions are seldom all at their ends at once."""
     return {partition: [value for _, value in records] for partition, records in read_final(cluster.bootstrap, PARTITIONS).items()}
 
 
@@ -92,7 +100,7 @@ def copy(source: ProcessCluster, target: ProcessCluster, changes: int, log: Path
     producing = threading.Thread(target=load.run, daemon=True)
     producing.start()
     with mirror_maker(source, target, log) as process:
-        wait_until("the first copied records", lambda: process.poll() is not None or all(values_of(target).values()), START_S)
+        wait_until("the first copied records", lambda: process.poll() is not None or has_records_everywhere(target), START_S)
         assert process.poll() is None, f"MirrorMaker has ended: {log.read_text()[-2000:]}"
         for change in range(1, changes + 1):
             change_leaders(source, by_kill=change % 5 == 0)
