@@ -160,7 +160,7 @@ class _Sqlite(Transaction):
 
     def _is_in_file(self) -> bool:
         uri = Path(self.place).as_uri() + "?mode=ro"
-        with closing(sys.modules["sqlite3"].connect(uri, _FILE_LOCK_S, uri=True)) as reader:
+        with closing(sys.modules["sqlite3"].connect(uri, timeout=_FILE_LOCK_S, uri=True)) as reader:
             return bool(query_on_cursor(reader, HAS_ID, self.entry.key))
 
     async def _sees_id(self) -> bool:

@@ -100,7 +100,7 @@ def missing(log):
 
 def blocking_kinds(shop):
     if shop.url.startswith("sqlite"):
-        kinds = {"sqlite3": partial(sqlite3.connect, shop.url.removeprefix("sqlite:///"), WAIT_S)}
+        kinds = {"sqlite3": partial(sqlite3.connect, shop.url.removeprefix("sqlite:///"), timeout=WAIT_S)}
         drivers = ["pysqlite"]
     else:
         kinds = {"psycopg": partial(psycopg.connect, shop.url), "psycopg2": partial(psycopg2.connect, shop.url)}
