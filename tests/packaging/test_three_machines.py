@@ -73,7 +73,8 @@ def read_all(server, group):
 def test_every_partition_works_and_survives_a_killed_node(cluster):
     machines, port = cluster
     servers = {node: f"{host}:{port}" for node, host in HOSTS.items()}
-    wait_healthy(machines[1])
+    for machine in machines.values():  # each knows the others by their last reports, which can be from before they were ready
+        wait_healthy(machine)
     for server in servers.values():
         told = Producer({"bootstrap.servers": server}).list_topics(timeout=WAIT_S).brokers
         assert {node: f"{one.host}:{one.port}" for node, one in told.items()} == servers
