@@ -71,12 +71,17 @@ def read_three_formats(kafka, url):
 def test_serializers_and_racing_registrations_survive_a_killed_leader():
     with Cluster(3) as kafka, httpx.Client(timeout=90, trust_env=False) as http, ThreadPoolExecutor(6) as pool:
         urls, confirmed = kafka.schema_registry_url.split(","), {}
+        unavailable = set()
 
         def register(number):
             body = {"schema": text(record(a=("int", number)))}
             try:
                 response = http.post(f"{urls[number % 3]}/subjects/race/versions", json=body)
-            except httpx.TransportError:  # the killed node
+                is_unavailable = response.status_code == 503  # the gateway process outlives its killed node for a moment
+            except httpx.TransportError:
+                is_unavailable = True
+            if is_unavailable:  # Confluent's client then tries the next node, too
+                unavailable.add(number % 3 + 1)
                 response = http.post(f"{urls[(number + 1) % 3]}/subjects/race/versions", json=body)
             assert response.is_success, response.text
             confirmed[number] = response.json()
@@ -87,6 +92,7 @@ def test_serializers_and_racing_registrations_survive_a_killed_leader():
         kafka.wait_for(lambda: len(confirmed) > 15, 60)
         killed = kafka.kill(leader_of=("_schemas", 0))
         list(racing)
+        assert unavailable <= {killed}
         write_three_formats(kafka, "after")
         assert read_three_formats(kafka, kafka.schema_registry_url) == ["before", "after"] * 3
         kafka.restart(killed)
