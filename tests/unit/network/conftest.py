@@ -4,11 +4,12 @@ import asyncio
 
 import aiofastnet
 import pytest
-import uvloop
+
+from tests.support.loops import new_uvloop
 
 
 def pytest_asyncio_loop_factories():
-    return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
+    return {"asyncio": asyncio.new_event_loop, "uvloop": new_uvloop}
 
 
 @pytest.fixture(params=["aiofastnet", "the event loop"])

@@ -8,11 +8,11 @@ import struct
 from contextlib import suppress
 
 import pytest
-import uvloop
 
 from broker.network.leftover import LeftoverTransport
 from broker.network.request import NEVER_FLEXIBLE, Route
 from tests.support.conditions import until
+from tests.support.loops import new_uvloop
 from tests.unit.network.encrypted import started
 from wal.system import tls_context
 
@@ -60,7 +60,7 @@ def test_all_requests_are_handled_whenever_reading_pauses(tmp_path, ending):
             taken.clear()
         await listener.stop(0)
 
-    uvloop.run(run())
+    asyncio.run(run(), loop_factory=new_uvloop)
 
 
 def test_no_request_waits_for_further_bytes_after_a_pause(tmp_path):
@@ -87,7 +87,7 @@ def test_no_request_waits_for_further_bytes_after_a_pause(tmp_path):
         writer.close()
         await listener.stop(0)
 
-    uvloop.run(run())
+    asyncio.run(run(), loop_factory=new_uvloop)
 
 
 def test_a_node_stops_although_leftover_requests_wait(tmp_path):
@@ -101,7 +101,7 @@ def test_a_node_stops_although_leftover_requests_wait(tmp_path):
         await listener.stop(60_000)
         assert connection.closed and not taken
 
-    uvloop.run(run())
+    asyncio.run(run(), loop_factory=new_uvloop)
 
 
 @pytest.mark.parametrize("is_whole", [True, False], ids=["acks=0", "half a request"])

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-import uvloop
 
+from tests.support.loops import new_uvloop
 from tests.unit.raft.transport.harness import Node
 
 
@@ -17,8 +17,8 @@ def pytest_asyncio_loop_factories(item: pytest.Item) -> dict[str, Callable[[], A
     if "skip_time" in item.fixturenames:  # uvloop's clock cannot be moved
         return {"asyncio": asyncio.new_event_loop}
     if "both_loops" in item.fixturenames:
-        return {"uvloop": uvloop.new_event_loop, "asyncio": asyncio.new_event_loop}
-    return {"uvloop": uvloop.new_event_loop}
+        return {"uvloop": new_uvloop, "asyncio": asyncio.new_event_loop}
+    return {"uvloop": new_uvloop}
 
 
 @pytest.fixture
