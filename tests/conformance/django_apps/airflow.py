@@ -18,6 +18,7 @@ from tools.harness.postgres import Postgres, find_programs
 REQUIREMENT = "apache-airflow[celery,postgres]==3.4.1"
 AIRFLOW = ("-m", "airflow")
 WORKER = (*AIRFLOW, "celery", "worker", f"--concurrency={CONCURRENCY}", "--skip-serve-logs")
+REFUSAL = "airflow.sdk.api.client.ServerResponseError"
 WORKFLOW = """
 import os, time
 from datetime import timedelta
@@ -79,7 +80,8 @@ def check(folder):
             assert "failed" not in runs.values(), runs
             return [name for name, state in runs.items() if state == "success"]
 
-        verdict = Trial(Application(site, SENDER, WORKER, "celery.default", done, holding, "execute_workload", acks_late=True)).run()
+        application = Application(site, SENDER, WORKER, "celery.default", done, holding, "execute_workload", acks_late=True, refusal=REFUSAL)
+        verdict = Trial(application).run()
         retried = {f"held-{run}-{task}" for run, task in database.execute("select run_id, task_id from task_instance where try_number > 1")}
         troubles = "\n".join(line[:300] for line in site.log("scheduler").splitlines() if "Error" in line or "state failed" in line)
         assert retried == held(), f"only the killed worker's tasks may fail, but the difference is {retried ^ held()}:\n{troubles}"

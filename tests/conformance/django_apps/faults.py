@@ -1,6 +1,7 @@
 """Takes a Celery application through a killed worker, a killed node and hung nodes. Each of its orders must be done in the end.
 
-An order is whatever a user asks of the application, such as a mail or a run of a workflow. Its tasks may become dead letters only by the kill.
+An order is whatever a user asks of the application, such as a mail or a run of a workflow. Its tasks may become dead letters only by the kill,
+or because the application refuses to run one again.
 """
 
 import json
@@ -49,6 +50,8 @@ class Application:
     held_task: str
     acks_late: bool
     """Whether that task has `acks_late`."""
+    refusal: str | None = None
+    """The exception of a task that is delivered again after the application has closed it."""
 
 
 class Trial:
@@ -60,6 +63,7 @@ class Trial:
         self._cluster = application.site.cluster
         self._sender = ("-c", SENDER.format(setup=application.sender))
         self._orders_of_new_processes = []
+        self._interrupted = {}
 
     def run(self):
         site = self._site
@@ -75,11 +79,21 @@ class Trial:
         site.finish("sender")
         self._wait_for(self._orders(), "each order")
         site.wait_until("the end of each task", lambda: not self._jobs("--running") and not self._jobs("--waiting"))
-        assert self._jobs("--dead") == [], "the failure of a node has made dead letters"
+        dead = self._jobs("--dead")
+        unexplained = [(letter["task"]["id"], letter["exception"]) for letter in dead if not self._is_refused_repeat(letter)]
+        assert not unexplained, f"the failure of a node has made dead letters: {unexplained}"
         assert not self._cluster.surprises(), self._cluster.surprises()
         repeated = [name for name, count in Counter(self._application.done()).items() if count > 1]
         assert self._application.acks_late or not repeated, f"tasks without acks_late ran twice: {repeated}"
-        return f"{len(self._orders())} orders are done, {letters} after a resend and {len(repeated)} twice"
+        return f"{len(self._orders())} orders are done, {letters} after a resend and {len(repeated)} twice; {len(dead)} repeats were refused"
+
+    def _is_refused_repeat(self, letter):
+        """With `acks_late`, a task returns after the kill of its worker, or if a node hangs before its acknowledgement."""
+        refusal = self._application.refusal
+        task = letter["task"]
+        is_refused = refusal is not None and letter["exception"].startswith(f"{refusal} in ")
+        has_succeeded = f"{task['name']}[{task['id']}] succeeded" in self._site.log("worker")
+        return is_refused and (has_succeeded or task["id"] in self._interrupted)
 
     def _kill_worker(self):
         """Kill it while each of its processes is in a task. Returns the number of dead letters."""
@@ -88,7 +102,7 @@ class Trial:
         with application.holding() as count_held:
             site.wait_until("tasks that hang", lambda: count_held() >= CONCURRENCY)
             site.wait_until("the list of the running tasks", lambda: len(self._running()) == CONCURRENCY)
-            interrupted = self._running()
+            interrupted = self._interrupted = self._running()
             site.kill("worker")
         assert set(interrupted.values()) == {application.held_task}, interrupted
         site.start("worker", *application.worker)
