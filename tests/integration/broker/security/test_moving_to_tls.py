@@ -39,7 +39,8 @@ def test_clients_move_to_tls_without_an_outage(tmp_path):
         for node, port in ports.items():
             restart(node, plain, f"PLAINTEXT://127.0.0.1:{node.kafka},SSL://127.0.0.1:{port}")
         wait_until("all nodes to know all listeners", lambda: [announced(node) for node in ports] == [3] * 3)
-        secure = Producer({"bootstrap.servers": f"127.0.0.1:{port}", "security.protocol": "SSL", "ssl.ca.location": str(authority)})
+        servers = ",".join(f"127.0.0.1:{port}" for port in ports.values())  # after losing each node once, librdkafka knows only these
+        secure = Producer({"bootstrap.servers": servers, "security.protocol": "SSL", "ssl.ca.location": str(authority)})
         write(secure)
         for node, port in ports.items():
             node.kafka = port
