@@ -9,6 +9,7 @@ import subprocess
 import threading
 import urllib.error
 import urllib.request
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -163,6 +164,7 @@ def change(machine: Machine, path: str, **content: int) -> Any:
     return stats(machine)["cluster"]
 
 
-def holders(machine: Machine, topic: str) -> int:
+def replica_counts(machine: Machine, topics: tuple[str, ...] = ()) -> Counter[int]:
+    """By worker, of those topics or of all."""
     partitions = json.loads(machine.get("/admin/cluster/partitions", port=machine.kafka + 2)[1])
-    return len({node for one in partitions if one["topic"] == topic for node in one["replicas"]})
+    return Counter(node for one in partitions if not topics or one["topic"] in topics for node in one["replicas"])

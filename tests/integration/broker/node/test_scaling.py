@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.support.load import Load
-from tests.integration.support.machine import Machine, as_cluster, change, holders, running
+from tests.integration.support.machine import Machine, as_cluster, change, replica_counts, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -22,7 +22,10 @@ def test_rolling_restart_and_scaling_fail_no_send_and_lose_and_repeat_nothing(tm
             for number in steps:
                 load.wait_progress()
                 found = change(machine, "/scale", workers=number)
-                assert (found["numWorkers"], found["lastError"], holders(machine, "sent")) == (number, None, number)
+                assert (found["numWorkers"], found["lastError"]) == (number, None)
+                assert len(replica_counts(machine, ("sent", "booked"))) == number  # to even out sizes, one topic may move as a whole
+                counts = replica_counts(machine).values()
+                assert max(counts) - min(counts) <= 1
             found = change(machine, "/scale", workers=count - 1)
             assert (found["numWorkers"], found["lastError"]["code"]) == (count, "too_few_nodes")
         assert load.problems() == [] and "Traceback" not in machine.log.read_text()
