@@ -30,6 +30,8 @@ SMALLEST = [
     ("grpc.http2.write_buffer_size", 0),
     ("grpc.enable_http_proxy", 0),
 ]
+ALLOWS_PINGS = ("grpc.http2.max_ping_strikes", 0)
+"""As on a node. By default, grpcio's server closes an idle session after a few pings, which is about five seconds."""
 
 
 @pytest.fixture(params=["plain", "TLS"])
@@ -93,7 +95,7 @@ async def test_grpcio_as_server(make_node, config):
 
     (node,) = await started(make_node, config)
     handler = grpc.method_handlers_generic_handler("chronik.raft.RaftService", {"Exchange": grpc.stream_stream_rpc_method_handler(echo)})
-    server, address = grpc.aio.server(handlers=[handler], options=SMALLEST), "127.0.0.1:0"
+    server, address = grpc.aio.server(handlers=[handler], options=[*SMALLEST, ALLOWS_PINGS]), "127.0.0.1:0"
     port = server.add_secure_port(address, server_credentials(config.server_pem, True)) if config.server_pem else server.add_insecure_port(address)
     await server.start()
     try:
