@@ -51,6 +51,17 @@ def _is_open(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def token_header(file: Path) -> tuple[str, str]:
+    """The name and value of the header in a node's token file. A node opens its port, then creates the file, and then fills it."""
+
+    def is_whole() -> bool:
+        return file.exists() and file.read_text().endswith("\n")
+
+    wait_until("the token of the admin API", is_whole)
+    name, _, value = file.read_text().partition(":")
+    return name, value.strip()
+
+
 class Cluster:
     """`topic`: "" while there is none. `stored_bytes`: payload in it. `security`: for the rows that allow it."""
 
@@ -122,10 +133,7 @@ class Cluster:
         wait_until("the admin port, which opens after Kafka's", lambda: _is_open(port))
         request = urllib.request.Request(f"http://127.0.0.1:{port}/admin/node/info")
         if self.system.security:
-            token_file = self.system.node_directory(1) / "data" / "admin.header"
-            wait_until("the token of the admin API", token_file.exists)
-            header, _, token = token_file.read_text().partition(":")
-            request.add_header(header, token.strip())
+            request.add_header(*token_header(self.system.node_directory(1) / "data" / "admin.header"))
         with urllib.request.urlopen(request, timeout=WAIT_SECONDS) as response:
             info = json.load(response)
         return {"version": info["version"], "modules": info["hot_modules"], "durability": self.system.about()["durability"]}

@@ -10,6 +10,7 @@ import pytest
 
 from benchmarks.comparison import disk, report
 from benchmarks.comparison.__main__ import main
+from benchmarks.comparison.cluster import token_header
 from benchmarks.comparison.rows import ROWS
 from benchmarks.comparison.run import Comparison, Plan
 from benchmarks.comparison.warming import is_warm
@@ -111,3 +112,10 @@ def test_an_unknown_row_is_refused_with_the_choices(capsys):
     with pytest.raises(SystemExit):
         main(["--rows", "produce,nothing"])
     assert "--rows has no 'nothing'; choose from java-produce" in capsys.readouterr().err
+
+
+def test_a_token_file_that_is_still_empty_is_read_once_it_is_filled(tmp_path, monkeypatch):
+    file = tmp_path / "admin.header"
+    contents = iter(["", "Authorization: Bearer local-1\n"])
+    monkeypatch.setattr("time.sleep", lambda _seconds: file.write_text(next(contents)))
+    assert token_header(file) == ("Authorization", "Bearer local-1")
