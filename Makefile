@@ -195,10 +195,9 @@ test-compiled: compiled
 test-versions: $(STAMP)
 	$(BIN)/python -m tests.packaging.versions $(or $(VERSIONS),oldest newest)
 
-# Build the image, and run the compose file in Docker and the Helm chart in pods. Fails without root, cgroup v1 or micromamba. TESTS='-k docker'
+# Build the image, and run the compose file in Docker and the Helm chart in pods. It also checks the alerts. Fails without root, cgroup v1 or micromamba. TESTS='-k docker'
 containers: $(STAMP)
 	$(BIN)/python -m tests.containers.run $(TESTS)
-	$(BIN)/python -m pytest -rs tests/unit/project/test_deploy.py
 
 SUITES := kafka_python java kafka_tests wide logins consumer_groups streams_groups queues celery_tests mirror mirror_maker registry admin_api applications django_apps sql
 SUITE ?= kafka_python

@@ -1,4 +1,7 @@
-"""Installs Docker, Kubernetes and Helm into the virtual environment. Debian's packages are only unpacked, so that no daemon starts on the machine."""
+"""Installs Docker, Kubernetes, Helm and promtool into the virtual environment.
+
+Debian's packages are only unpacked, so that no daemon starts on the machine.
+"""
 
 import os
 import shutil
@@ -14,7 +17,8 @@ DEBIAN = HOME / "debian"
 FROM_CONDA = ("etcd", "kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "coredns", "kubernetes-helm", "docker-compose")
 """From 1.35 on, the kubelet refuses cgroup v1."""
 FROM_DEBIAN = (
-    "containerd runc docker.io tini containernetworking-plugins iptables conntrack busybox-static debootstrap kcat rootlesskit slirp4netns uidmap"
+    "containerd runc docker.io tini containernetworking-plugins iptables conntrack busybox-static debootstrap kcat "
+    "rootlesskit slirp4netns uidmap prometheus"
 )
 INSTALLERS = ("micromamba", "apt-get", "dpkg-deb")
 
@@ -31,7 +35,7 @@ def install():
     wanted = repr((FROM_CONDA, FROM_DEBIAN))
     if done.exists() and done.read_text() == wanted:
         return
-    print(f"Installing Docker and Kubernetes into {HOME}", flush=True)
+    print(f"Installing Docker, Kubernetes and promtool into {HOME}", flush=True)
     for folder in (CONDA, DEBIAN):
         shutil.rmtree(folder, ignore_errors=True)
     run(["micromamba", "create", "-qy", "-p", CONDA, "--override-channels", "-c", "conda-forge", *FROM_CONDA], seconds=1800)
