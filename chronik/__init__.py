@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 __all__ = [
     "Error",
     "GapError",

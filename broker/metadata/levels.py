@@ -43,8 +43,10 @@ RELEASE_0_7: Final = 12
 """All formats that 0.7.0 adds. Older nodes would show another id for a cluster that begins with it (`raft.core.cluster_id`)."""
 RELEASE_0_8: Final = 13
 """All formats that 0.8.0 adds."""
+RELEASE_0_9: Final = 14
+"""All formats that 0.9.0 adds."""
 
-FEATURE_LEVEL: Final = RELEASE_0_8
+FEATURE_LEVEL: Final = RELEASE_0_9
 """The highest level that this version knows. New clusters begin with it."""
 RELEASES: Final = {
     AUTOMATIC_MAX: "0.2.0",
@@ -54,6 +56,7 @@ RELEASES: Final = {
     RELEASE_0_6: "0.6.0",
     RELEASE_0_7: "0.7.0",
     RELEASE_0_8: "0.8.0",
+    RELEASE_0_9: "0.9.0",
 }
 """The first release that knows each level. A release that adds no format has no level of its own."""
 
