@@ -46,11 +46,12 @@ from broker.node.health.setting_warnings import SettingWarnings
 from broker.node.health.status import NodeView
 from broker.node.inspector import Inspector
 from broker.node.joining import Joining
-from broker.node.older_copy import Recovered, TermJump, check_not_older, serve_remembered
+from broker.node.older_copy import Recovered, check_not_older, serve_remembered
 from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
 from broker.node.parts.progress import Progress
+from broker.node.term_jump import TermJump
 from broker.partition.api import Partitions
 from broker.refused import Refused
 from broker.replicas.commit_marks import CommitMarks, MarkFile, apply_marks

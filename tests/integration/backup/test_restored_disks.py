@@ -11,7 +11,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from kafka import KafkaProducer
 
 import chronik
-from broker.node.older_copy import TERMS_BEGIN_MS
+from broker.node.term_jump import TERMS_BEGIN_MS
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.records.reader import Record
 from tests.integration.jobs.topics.support import CHRONIK, started

@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.node.older_copy import TERMS_BEGIN_MS, term_after_outage
+from broker.node.term_jump import TERMS_BEGIN_MS, term_after_outage
 
 SECONDS = 40_000_000
 NOW_MS = TERMS_BEGIN_MS + 1000 * SECONDS

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from broker.node.older_copy import TERMS_SKIPPED
+from broker.node.term_jump import TERMS_SKIPPED
 from tests.integration.support.clients import make_topic, produce, producer_of
 from tests.integration.support.nodes import exit_of
 from tests.support.processes import ProcessCluster, wait_until
