@@ -8,9 +8,9 @@ from typing import Final
 
 from broker.settings import TOPIC_SETTINGS, in_unit_of_topics
 from broker.settings.definition import SettingValue, parse
-from broker.settings.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
 from broker.settings.schemas import SchemaRules, schema_rules
 from chronik._kafka.errors import KafkaError
+from chronik._kafka.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
 from chronik._kafka.records.compression import CODEC_NAMES
 
 MAX_ENTRY_BYTES: Final = 64 * 1024 * 1024

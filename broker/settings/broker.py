@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from broker.settings.definition import INT_MAX, LONG_MAX, Choices, Form, Range, SettingDefinition, SettingType, Valid
 from broker.settings.groups import GROUP_BROKER_SETTINGS
-from broker.settings.pause import PAUSE_FORM, RETENTION_PAUSE
 from broker.settings.topic import COMPRESSION_TYPES, NEVER_UNCLEAN, ONE_ENTRY, TIMESTAMP_TYPES
+from chronik._kafka.pause import PAUSE_FORM, RETENTION_PAUSE
 from chronik._kafka.security.credentials import MECHANISMS
 
 AUTHORIZER, SUPER_USERS, OPEN_WITHOUT_ACLS = ACL_SETTINGS = ("authorizer.class.name", "super.users", "allow.everyone.if.no.acl.found")

@@ -13,8 +13,8 @@ from broker.settings.broker import ACL_SETTINGS, BROKER_SETTINGS, KEEP_DELETED
 from broker.settings.definition import SettingValue
 from broker.settings.groups import GROUP_BROKER_SETTINGS
 from broker.settings.kept import stored_value
-from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.topic import TOPIC_SETTINGS
+from chronik._kafka.pause import RETENTION_PAUSE
 
 INHERITED: Final = -2
 

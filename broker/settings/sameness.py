@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from broker.settings.pause import Pause, parse_pause
+from chronik._kafka.pause import Pause, parse_pause
 
 BACKUP_INTERVAL, BACKUP_KEEP = "remote.backup_interval", "remote.backup_keep"
 LISTENER_SECURITY = "security of listeners"

@@ -6,10 +6,10 @@ Names, types, defaults and limits are Kafka's, except where `doc` says otherwise
 from __future__ import annotations
 
 from broker.settings.definition import INT_MAX, LONG_MAX, Ceiling, Choices, Form, Range, ReplicaPairs, SettingDefinition, SettingType, Valid
-from broker.settings.pause import PAUSE_FORM, RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
 from broker.settings.share_groups import TOPIC_GROUP
 from chronik._jobs.dead_letters import LETTER_HOLD
+from chronik._kafka.pause import PAUSE_FORM, RETENTION_PAUSE
 
 MAX_MESSAGE_BYTES_LIMIT = 64 * 1024 * 1024
 """Size limit of a log entry. A record batch is never split."""

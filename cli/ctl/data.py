@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, nullcontext
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
 
 import typer
 
@@ -65,7 +65,9 @@ def produce(
     """
     if compression not in CODECS:
         raise usage(f"--compression is '{compression}', but must be one of {', '.join(CODECS)}")
+    from chronik._jobs.client.expiry import ExpiryGuard
     from chronik._kafka.client.producing.producer import Producer
+    from cli.ctl.old_lines import RESTAMPING, OldLines
     from cli.ctl.records import LineParser
 
     warn_once = cache(warn)
@@ -87,12 +89,15 @@ def produce(
     with session.kafka() as client, Producer(client, CODECS.index(compression)) as producer:
         found = client.cached_topics([(topic, 0)])[topic]
         found.check_partition(partition or 0)
+        count = len(found.partitions)
+        old_lines = OldLines(ExpiryGuard(client, topic, count, RESTAMPING), count)
+        parsed = _lines(files, parser, whole, raw, old_lines.await_input)
+        chunks = (([line.record for line in lines], [place(line, count) for line in lines]) for lines in parsed)
         try:
-            for lines in _lines(files, parser, whole, raw):
-                if not (total or whole or raw or read_json or value_schema) and lines and b"\r" in (lines[0].record.value or b""):
+            for records, numbers in old_lines.checked(chunks) if read_json else chunks:
+                if not (total or whole or raw or read_json or value_schema) and records and b"\r" in (records[0].value or b""):
                     warn_once("the first line contains a CR, which is stored; only LF and CRLF end a line")
-                numbers = [place(line, len(found.partitions)) for line in lines]
-                delivery = producer.send(topic, [line.record for line in lines], numbers)
+                delivery = producer.send(topic, records, numbers)
                 try:
                     delivery.result()
                 finally:
@@ -123,7 +128,7 @@ def _placing(partition: int | None, partitioner: str | None, keep: bool, warn_on
     return lambda line, count: None if line.record.key is None else key_hash(line.record.key) % count
 
 
-def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: bool) -> Iterator[list[Line]]:
+def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: bool, await_input: Callable[[BinaryIO], None]) -> Iterator[list[Line]]:
     from chronik._values.lines import read_lines
     from chronik._values.path import read_path
 
@@ -137,6 +142,7 @@ def _lines(files: Iterable[Path] | None, parser: LineParser, whole: bool, raw: b
             for lines in [[file.read()]] if whole else read_lines(file, raw):
                 parser.now_ms = time.time_ns() // 1_000_000
                 yield [found for line in lines if (found := parser.parse(line))]
+                await_input(file)
 
 
 def consume(

@@ -88,7 +88,7 @@ class LineParser:
             self._warned = True
             self._warn(f"line {self._line}{self._of}: the field {quoted(min(unknown))} is no part of a record; such fields are not stored")
         if 10**9 <= found.timestamp < 10**10:
-            self._warn('a "timestamp" looks like seconds, but counts milliseconds; its record is from 1970, and retention may delete it')
+            self._warn('a "timestamp" looks like seconds, but counts milliseconds; its record is from 1970')
         record = found._replace(key=self._key if found.key is None else found.key, headers=(*found.headers, *self._headers))
         return Line(self._encoded(record, row), _count(row, "partition"), _count(row, "partition_count"))
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.settings import int_setting
-from broker.settings.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
+from chronik._kafka.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
 
 _MINUTE_MS = 60_000
 MEMBERS_MAX = 5_000

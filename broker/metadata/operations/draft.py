@@ -17,11 +17,11 @@ from broker.metadata.levels import AUTOMATIC_MAX, RELEASE_0_3, RELEASE_0_4, RELE
 from broker.metadata.planning.assignment import BrokerLoad, check_replication_factor, place
 from broker.metadata.records import FeatureLevelRaised, Record, TopicCreated, TopicDeleted, TopicRenamed, TopicRestored, TopicTrashed
 from broker.metadata.topic_names import folded
-from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.schemas import SCHEMA_SETTINGS
 from broker.settings.share_groups import TOPIC_GROUP
 from chronik._jobs.dead_letters import LETTER_HOLD
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.pause import RETENTION_PAUSE
 from chronik._kafka.security.acls import Acl
 from wal.entry import GroupId
 

@@ -36,8 +36,8 @@ from broker.metadata.tasks import (
     step_of,
 )
 from broker.settings.definition import LONG_MAX
-from broker.settings.pause import RETENTION_PAUSE, Pause
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.pause import RETENTION_PAUSE, Pause
 
 
 class StartTask(OperationBase, frozen=True, omit_defaults=True):

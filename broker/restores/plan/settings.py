@@ -9,9 +9,9 @@ from broker.metadata.image import TopicImage
 from broker.metadata.mirrors import LOCAL_SETTINGS
 from broker.partition.config import TopicConfig
 from broker.settings import TOPIC_SETTINGS, format_value, topic_default, validate_topic_config
-from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.share_groups import TOPIC_GROUP
 from chronik._kafka.errors import KafkaError
+from chronik._kafka.pause import RETENTION_PAUSE
 
 _LEFT_OUT = {*LOCAL_SETTINGS, RETENTION_PAUSE}
 """Settings that are not restored: the throttles name brokers, and the end of the restore sets a new pause."""

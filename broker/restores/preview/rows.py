@@ -11,8 +11,8 @@ from broker.metadata.image import TopicImage
 from broker.partition.shares import Progress
 from broker.restores.cluster.positions import PresentGroup
 from broker.restores.groups.translating import Translation, carried_over
-from broker.settings.pause import RETENTION_PAUSE
 from broker.settings.share_groups import LETTERS
+from chronik._kafka.pause import RETENTION_PAUSE
 
 Json = Mapping[str, Any]
 

@@ -73,6 +73,16 @@ def setting_losses(client: Client, kind: str, name: str, changes: Changes) -> Jo
     return count.result()
 
 
+def has_hold(client: Client, topic: str) -> bool:
+    """Return whether retention spares the new records of a topic, as unfinished jobs or as open letters. Raises ClientError."""
+    described = {one.name: one for one in topics.describe_settings(client, "topic", topic) if one.name in _OF_TOPICS}
+    if TOPIC_GROUP not in described:
+        return False  # Apache Kafka has no holds
+    if _topic_of(described).holds_letters:
+        return True
+    return any(_holds(topics.setting_values(client, "group", group)) for group in LossCount(client).readers_of(topic))
+
+
 def _add_group(client: Client, count: LossCount, group: str, changes: Changes) -> None:
     if not changes.keys() & {RETENTION_HOLD, KEY_LATEST, DEAD_LETTER_TOPIC}:
         return

@@ -8,8 +8,10 @@ from tempfile import SpooledTemporaryFile
 from typing import Self
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from chronik._formats.framing import schema_name
+from chronik._jobs.client.expiry import ExpiryGuard
 from chronik._jobs.client.provisioning import ensure_topic, find_topic, request_topic
 from chronik._kafka.client.connection.client import Client
 from chronik._kafka.client.producing.options import ProducerOptions
@@ -35,6 +37,7 @@ MEMORY_BYTES = 32 << 20
 RANGES_SHOWN = 8
 PEEKED_OFFSETS = 20
 NOTHING_STORED = "Nothing was stored"
+RESTAMPING = "give them the present time, by leaving the column out: `select * exclude (_timestamp)`"
 
 Progress = Callable[[int, int], None]
 """Takes the rows that are done, and their total, which is 0 while it is unknown."""
@@ -52,6 +55,7 @@ class Load:
         self._source = source
         self._topic = topic
         self._patience_s = patience_s
+        self._oldest_ms: list[int] = []  # of each chunk that has timestamps
         self._stack = ExitStack()
         with source.asking():
             self._exists = source.client.retry(lambda: find_topic(source.client, topic)) is not None
@@ -87,6 +91,8 @@ class Load:
                     writer.write_batch(parts)
                 except OSError as error:
                     raise SqlError("failed", f"the records do not fit into the temporary directory ({error}); name another in TMPDIR") from None
+                if parts["timestamp"].null_count < len(parts):
+                    self._oldest_ms.append(pc.min(parts["timestamp"]).as_py())
                 self.rows += len(rows)
                 progress(self.rows, 0)
         if encoder.dropped_headers:
@@ -118,18 +124,30 @@ class Load:
         client = self._source.client
         with self._source.asking():
             partitions = len(ensure_topic(client, self._topic, self._create).partitions)
-        self._spool.seek(0)
         with Producer(client, options=ProducerOptions(self._patience_s, outlasts_outage=True)) as producer:
             sending = Sending(producer, self._topic, partitions)
             try:
                 with self._source.asking():
-                    sending.send(pa.ipc.open_stream(self._spool), lambda done: progress(done, self.rows))
+                    self._check_retention(sending, partitions)
+                    sending.send(self._encoded_chunks(), lambda done: progress(done, self.rows))
             except SqlError as error:
                 raise self._failure(error, sending) from None
             except KeyboardInterrupt as interruption:
                 failure = self._failure(SqlError("stopped", "the load was stopped"), sending)
                 interruption.add_note(failure.text)
                 raise interruption from failure
+
+    def _encoded_chunks(self) -> Iterable[pa.RecordBatch]:
+        self._spool.seek(0)
+        chunks: Iterable[pa.RecordBatch] = pa.ipc.open_stream(self._spool)
+        return chunks
+
+    def _check_retention(self, sending: Sending, partitions: int) -> None:
+        guard = ExpiryGuard(self._source.client, self._topic, partitions, RESTAMPING)
+        if self._oldest_ms and guard.follows(min(self._oldest_ms)):
+            for partition, packed in sending.preview(self._encoded_chunks()):
+                guard.add(partition, packed.timestamp, len(packed.value or b""))
+            guard.check()
 
     def _create(self, client: Client, topic: str) -> None:
         request_topic(client, topic, -1, {})

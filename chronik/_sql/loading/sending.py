@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 import pyarrow as pa
@@ -57,19 +57,28 @@ class Sending:
         self._topic = topic
         self._partitions = partitions
         self._batch_bytes = BATCH_BYTES
-        self._turn = random.randrange(partitions)
+        self._first_turn = random.randrange(partitions)
         self._state = _State()
 
     def send(self, chunks: Iterable[pa.RecordBatch], on_progress: Callable[[int], None]) -> None:
         """Raises ClientError."""
-        for chunk in chunks:
-            self._turn += 1
-            partitions = partitions_of(chunk["key"], self._partitions, self._turn % self._partitions)
+        for chunk, partitions in self._placed(chunks):
             rows = pc.sort_indices(partitions)
             while len(rows):
                 rows = self._attempt(list(self._packs(chunk, partitions, rows)))
             self._state = _State(self._state.finished_rows + len(chunk))
             on_progress(self._state.finished_rows)
+
+    def preview(self, chunks: Iterable[pa.RecordBatch]) -> Iterator[tuple[int, Packed]]:
+        """Yield the batches that `send` would send, each after its partition."""
+        for chunk, partitions in self._placed(chunks):
+            for one in self._packs(chunk, partitions, pc.sort_indices(partitions)):
+                yield one.partition, one.packed
+
+    def _placed(self, chunks: Iterable[pa.RecordBatch]) -> Iterator[tuple[pa.RecordBatch, pa.Array]]:
+        """Yield each chunk with the partitions of its rows."""
+        for turn, chunk in enumerate(chunks, self._first_turn):
+            yield chunk, partitions_of(chunk["key"], self._partitions, turn % self._partitions)
 
     def _packs(self, chunk: pa.RecordBatch, partitions: pa.Array, rows: pa.Array) -> Iterable[_Pack]:
         """`rows` are sorted by partition."""

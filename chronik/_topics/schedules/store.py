@@ -13,7 +13,7 @@ from chronik._jobs.client.provisioning import request_topics, topic_key
 from chronik._jobs.client.requests import Targets, ask, send_action
 from chronik._jobs.queries import JobAction, JobQuery, JobState
 from chronik._jobs.schedules import HEADER, Run, State, newest_state
-from chronik._jobs.settings import RETENTION_PAUSE, SCHEDULE_PREFIX, TOPIC_GROUP
+from chronik._jobs.settings import SCHEDULE_PREFIX, TOPIC_GROUP
 from chronik._kafka.client.administration import share_groups, topics
 from chronik._kafka.client.administration.offsets import LATEST, list_offsets
 from chronik._kafka.client.connection.client import Client
@@ -24,6 +24,7 @@ from chronik._kafka.client.errors import check_leader, ignoring
 from chronik._kafka.client.producing.request import EncodedBatch, produce
 from chronik._kafka.committed import committed_records, ignore_damage
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.pause import RETENTION_PAUSE
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from chronik._kafka.security.rights import on_topic

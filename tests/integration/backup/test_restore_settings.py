@@ -47,7 +47,7 @@ def test_one_bare_node_behaves_like_the_three_before_it(tmp_path):
         transact(new)
         assert consume(new, "safe", 2) == [b"committed"] * 2
         assert "2 partitions" in ctl(new, "topic create witness --config retention.ms=1")
-        ctl(new, "produce witness --json", old_record)
+        ctl(new, "produce witness", "soon expired")
         wait_until("retention to run", lambda: ctl(new, "consume witness") == "")
         assert ctl(new, "consume ledger") == "old\n"
         admin, resource = AdminClient({"bootstrap.servers": new.bootstrap}), ConfigResource("topic", "ledger")

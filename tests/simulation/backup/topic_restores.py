@@ -15,8 +15,8 @@ from broker.metadata.operations.operations import NewTopic
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, RUNNING
 from broker.refused import Refused
 from broker.restores.task import running as node_restore
-from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import ErrorCode
+from chronik._kafka.pause import RETENTION_PAUSE
 from chronik._kafka.records.batch import CONTROL_BIT, stored_batches
 from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.control import read_marker

@@ -22,7 +22,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.retention import expired
 from broker.serving.topic_settings import SettingsView
 from broker.settings import TOPIC_SETTINGS
-from broker.settings.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
+from chronik._kafka.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
 from tests.support.examples import examples
 from wal.api import SegmentSummary
 

@@ -12,8 +12,8 @@ from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
 from broker.io.steps import LOOK, TURN
-from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import ErrorCode, KafkaError
+from chronik._kafka.pause import RETENTION_PAUSE
 from tests.unit.coordinator.support import TOPIC_ID, WALL_MS, Answer, Groups, marker, subscription
 
 DAY_MS = 86_400_000

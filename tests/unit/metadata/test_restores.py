@@ -24,8 +24,8 @@ from broker.metadata.operations.operations import (
 from broker.metadata.operations.restores import MarkRestoreWhole, StartRestore
 from broker.metadata.restores import RESTORES_MAX, backups_in_use, without_restoring
 from broker.metadata.tasks import CANCELLED, DONE, FAILED, REBALANCE, running_task
-from broker.settings.pause import RETENTION_PAUSE
 from chronik._kafka.errors import KafkaError
+from chronik._kafka.pause import RETENTION_PAUSE
 from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Resource
 
 pytestmark = pytest.mark.area("backup")

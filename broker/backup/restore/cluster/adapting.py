@@ -21,8 +21,8 @@ from broker.settings import BROKER_SETTINGS, TOPIC_SETTINGS, SettingValue, forma
 from broker.settings.inherited import INHERITED, can_be_inherited, is_configured
 from broker.settings.kept import stored_value
 from broker.settings.live import ALL_BROKERS
-from broker.settings.pause import RETENTION_PAUSE, Pause, parse_pause
 from chronik._jobs.settings import SCHEDULE_PREFIX
+from chronik._kafka.pause import RETENTION_PAUSE, Pause, parse_pause
 
 MIN_INSYNC = "min.insync.replicas"
 REPLICAS = "default.replication.factor"

@@ -11,8 +11,8 @@ import pytest
 
 import chronik
 from chronik._jobs.client.provisioning import ensure_topic
-from chronik._jobs.settings import RETENTION_PAUSE
 from chronik._kafka.client.administration import topics
+from chronik._kafka.pause import RETENTION_PAUSE
 from chronik._topics import rollouts
 from chronik._topics.schedules import schedule, successes
 from chronik._topics.schedules.rules import rule_of

@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from chronik._jobs import settings
-
-RETENTION_PAUSE: Final = settings.RETENTION_PAUSE
+RETENTION_PAUSE: Final = "chronik.retention.pause"
+"""A restore gives its topics this setting, as FROM-UNTIL in milliseconds. The second time is that of the restore."""
 PAUSE_FORM: Final = r"([0-9]{1,15})-([0-9]{1,15})"
 
 
@@ -23,6 +22,12 @@ class Pause(NamedTuple):
             return time_ms
         moved_ms = time_ms + self.until_ms - self.from_ms
         return min(moved_ms, self.until_ms)
+
+    def oldest_aging_from(self, time_ms: int) -> int:
+        """The earliest time whose age begins at `time_ms` or later."""
+        if time_ms > self.until_ms:
+            return time_ms
+        return time_ms - (self.until_ms - self.from_ms)
 
     def followed_by(self, later: Pause) -> Pause:
         """One pause with the length of both, so that nothing expires earlier than with the two."""
