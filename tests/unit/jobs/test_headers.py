@@ -34,7 +34,6 @@ def is_module(name):
 def test_each_header_in_the_source_is_in_the_list():
     files = [file for place in WRITERS for file in (*(ROOT / place).rglob("*.py"), ROOT / place) if file.is_file() and file.name != "headers.py"]
     found = {name for file in files for name in names_in(file) if not is_module(name)}
-    found -= {settings.RETENTION_PAUSE}  # a setting of topics
     found |= {dead_letters.HEADER_PREFIX + name for name in dead_letters.Origin._fields}
     assert found == set(HEADERS), "say in chronik/_jobs/headers.py in which ways a new header passes on"
 
