@@ -13,6 +13,7 @@ from broker.coordinator.groups.consumer.group import ConsumerGroup
 from broker.coordinator.groups.kinds import Kinds
 from broker.coordinator.groups.machine import GroupsMachine
 from broker.coordinator.groups.share.group import ShareGroup
+from broker.coordinator.groups.sparing import OffsetSparing
 from broker.coordinator.groups.streams.group import StreamsGroup
 from broker.coordinator.runtime.coordinators import Coordinators
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, InternalTopics
@@ -38,7 +39,7 @@ def _new_member_id() -> str:
 class Coordination:
     """`groups` finds the coordinator of a consumer group. `add` registers coordinators of other topics."""
 
-    __slots__ = ("_observers", "groups", "internal_topics")
+    __slots__ = ("_observers", "groups", "internal_topics", "sparing")
 
     def __init__(
         self,
@@ -57,9 +58,10 @@ class Coordination:
         self.internal_topics = internal_topics
         refused = partial((troubles or Troubles()).report, NO_ROOM, "consumers cannot join: the members of this node's groups take too much memory")
         memory = SizeLimit(MEMBERS_BYTES_MAX, lambda: sum(machine.members_bytes() for machine in self.groups.leading()), clock, refused)
+        self.sparing: OffsetSparing = OffsetSparing(image, lambda: self.groups.is_half_full())
         self.groups: Coordinators[GroupsMachine] = Coordinators(
             GROUPS_TOPIC,
-            lambda: GroupsMachine(config, clock, wall_time_ms, new_id, memory, self.groups.has_room, image, settings, KINDS, passed_ms),
+            lambda: GroupsMachine(config, clock, wall_time_ms, new_id, memory, self.groups.has_room, image, settings, KINDS, passed_ms, self.sparing),
             GroupsMachine.attach,
             image,
             clock,

@@ -28,6 +28,8 @@ class End(msgspec.Struct, frozen=True, array_like=True):
 
     high_watermark: int
     time_ms: int
+    log_start_offset: int = 0
+    """Nodes before 0.9.0 do not report it."""
 
 
 Place = tuple[GroupId, int]
@@ -85,7 +87,7 @@ class PartitionEnds:
             end, time_ms = partition.high_watermark, -1
             if 0 <= offset < end and self._clock.now_ms() < stop_ms:
                 time_ms = await _time_of(partition, max(offset, partition.log_start_offset))
-            found.append(End(end, time_ms))
+            found.append(End(end, time_ms, partition.log_start_offset))
         return found
 
 

@@ -10,6 +10,7 @@ from broker.settings import int_setting
 from chronik._kafka.pause import NO_PAUSE, RETENTION_PAUSE, Pause, parse_pause
 
 _MINUTE_MS = 60_000
+DEFAULT_RETENTION_MS = 7 * 24 * 60 * _MINUTE_MS
 MEMBERS_MAX = 5_000
 """Members of a group, whatever group.max.size is. Its leader could not send more assignments in one SyncGroup request."""
 
@@ -22,9 +23,14 @@ class GroupConfig(NamedTuple):
     initial_rebalance_delay_ms: int = 3_000
     members_max: int = MEMBERS_MAX
     metadata_bytes_max: int = 4096
-    retention_ms: int = 7 * 24 * 60 * _MINUTE_MS
+    retention_ms: int = DEFAULT_RETENTION_MS
     retention_check_ms: int = 600_000
     pause: Pause = NO_PAUSE
+
+    @property
+    def spares_offsets(self) -> bool:
+        """Whether offsets stay while they point into their partition. An operator who has lowered their retention wants them deleted."""
+        return self.retention_ms >= DEFAULT_RETENTION_MS
 
     @staticmethod
     def parse(settings: Mapping[str, object]) -> GroupConfig:

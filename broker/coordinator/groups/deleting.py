@@ -14,6 +14,7 @@ from broker.coordinator.groups.managed_group import ManagedGroup
 from broker.coordinator.groups.membership import NEXT_TURN, FindGroup, Membership, Steps
 from broker.coordinator.groups.offsets import TopicPartition
 from broker.coordinator.groups.records import OffsetKey, group_tombstone, offset_tombstone, tombstones
+from broker.coordinator.groups.sparing import OffsetSparing
 from broker.coordinator.groups.state import GroupEntry, GroupsState
 from broker.coordinator.runtime.machine import Outcome, Write
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -77,7 +78,7 @@ class Deleter:
         records = yield from _tombstones(group_id, entry, _with_pending(entry, [topic]), is_old)
         yield Outcome(None, records)
 
-    def expire(self, group_id: str, now_ms: int, config: GroupConfig) -> Iterator[Outcome[None]]:
+    def expire(self, group_id: str, now_ms: int, config: GroupConfig, sparing: OffsetSparing | None = None) -> Iterator[Outcome[None]]:
         """Delete offsets that were unused for the retention time, then the group if it has no offsets left. `now_ms`: wall clock, like the stored
         timestamps."""
         entry = self._state.entries.get(group_id)
@@ -88,6 +89,7 @@ class Deleter:
             yield NEXT_TURN
         group = self._find(group_id)
         topics, since_ms = yield from _may_expire(group, entry)
+        is_empty = group is None or group.is_empty()  # members that no longer subscribe to a topic have given it up
 
         def has_expired(topic: str, partition: int) -> bool:
             value = entry.offset(topic, partition)
@@ -96,7 +98,10 @@ class Deleter:
             if value.expire_timestamp_ms >= 0:
                 return now_ms >= value.expire_timestamp_ms
             used_ms = max(since_ms, value.commit_timestamp_ms)
-            return now_ms >= config.pause.age_begins_ms(used_ms) + config.retention_ms
+            if now_ms < config.pause.age_begins_ms(used_ms) + config.retention_ms:
+                return False
+            is_spared = is_empty and sparing is not None and sparing.spares(topic, partition, value.offset)
+            return not is_spared
 
         records = yield from _tombstones(group_id, entry, _committed(entry, topics), has_expired)
         all_gone = len(records) == sum(map(len, entry.offsets.values()))

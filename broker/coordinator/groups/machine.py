@@ -25,6 +25,7 @@ from broker.coordinator.groups.offsets import UNSTABLE, CommitRequest, FetchedOf
 from broker.coordinator.groups.rebalance import Action, GroupContext, Rebalancer, Step, SyncRequest
 from broker.coordinator.groups.records import StoredGroup, group_record
 from broker.coordinator.groups.removed import RemovedMembers
+from broker.coordinator.groups.sparing import OffsetSparing
 from broker.coordinator.groups.state import GroupsState, size_of_group, size_of_member
 from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE
 from broker.coordinator.runtime.machine import Applied, Outcome, Write
@@ -102,6 +103,7 @@ class GroupsMachine:
         "_responses",
         "_settings",
         "_shard",
+        "_sparing",
         "_timers",
         "_wall_time_ms",
         "_warn_at_ms",
@@ -123,6 +125,7 @@ class GroupsMachine:
         settings: Mapping[str, object] | None = None,
         kinds: Kinds | None = None,
         passed_ms: Callable[[], int] | None = None,
+        sparing: OffsetSparing | None = None,
     ) -> None:
         """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`. `passed_ms`: see `Coordination`."""
         self._config = config
@@ -136,6 +139,7 @@ class GroupsMachine:
         self._passed_ms = passed_ms or wall_time_ms
         self._removed = RemovedMembers(clock)
         self._responses = PacedCalls(clock)
+        self._sparing = sparing
         self._warn_at_ms = 0
         self._expiry_at_ms = 0  # while leading: the time of the next check for expired offsets
         self._expiry_in_ms = config.retention_check_ms  # otherwise: what was left until then
@@ -526,7 +530,13 @@ class GroupsMachine:
             return
         self._schedule_expiry(self._config.retention_check_ms)
         config = self._config.with_retention_of(self._settings)
-        self._for_all(lambda group_id: self._deleter.expire(group_id, self._passed_ms(), config))
+        sparing = self._sparing if config.spares_offsets and not self._needs_room() else None
+        self._for_all(lambda group_id: self._deleter.expire(group_id, self._passed_ms(), config, sparing))
+
+    def _needs_room(self) -> bool:
+        """Whether unused offsets must expire as in Kafka, long before new ones would be refused."""
+        is_half_full = 2 * self.state.size_bytes >= STATE_BYTES_MAX
+        return is_half_full or (self._sparing is not None and self._sparing.is_memory_short())
 
     def _for_all(self, run: Callable[[str], Iterator[Outcome[None]]]) -> None:
         """Run background work on all groups, a few per turn of the loop. Errors are ignored: the work is repeated, or no longer needed."""

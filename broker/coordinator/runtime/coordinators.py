@@ -92,6 +92,10 @@ class Coordinators(Generic[M]):
         """Whether clients may add to the stored state, under a `new` name or a known one. Followers have it in memory, too."""
         return self.memory_bytes() < (int(self.stored_bytes_max * NEW_NAMES_SHARE) if new else self.stored_bytes_max)
 
+    def is_half_full(self) -> bool:
+        """Whether half of the room for new names is used."""
+        return 2 * self.memory_bytes() >= self.stored_bytes_max * NEW_NAMES_SHARE
+
     def share_bytes(self) -> int:
         """Memory that each partition may use so that every node, also the one with the most replicas, has room for new names."""
         topic = self._image().topics.get(self.topic)

@@ -51,6 +51,7 @@ from broker.replicas.lag_log import LagTimes, LagWarnings
 from broker.replicas.large_batches import LargeBatches, space_error
 from broker.replicas.leadership import METHOD_CHANGE, METHOD_HOLD, Leadership
 from broker.replicas.limping import METHOD_LIMPING, Limping
+from broker.replicas.log_starts import LogStartLookup
 from broker.replicas.memory import LOG, READ_CACHE, CacheShrinker, MemoryWatch
 from broker.replicas.move_limits import MoveLimits
 from broker.replicas.ranges import RangeSwitch
@@ -160,6 +161,7 @@ class Member:
             self._agreement.last_markers,
         )
         ends = PartitionEnds(base.node_id, self.replicas.by_id, base.leaders, base.links, clock)
+        self._log_starts = LogStartLookup(self.coordination.sparing, ends, base.tasks.spawn)
         self.shares = self._shares(base, context)
         self.retention.queues = self.shares.holds
         self.consumer_lag, self.lags, self.tracing = self._observers(base, ends)
@@ -227,6 +229,7 @@ class Member:
             self._unreachable.run,
             self._producer_sweep.run,
             self._full_disk.run,
+            self._log_starts.run,
             self._throttling.run,
         ]
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]

@@ -1,7 +1,8 @@
-"""Deletes the share groups that nobody uses and that hold nothing: after `offsets.retention.minutes`, or earlier if a new group needs their place.
+"""Deletes the share groups that nobody uses and that hold nothing: when a new group needs their place, or after `offsets.retention.minutes`.
 
 The coordinator decides, because only it knows the members. A group that holds retention never expires.
 One with due jobs only gives way to a new group: on a topic that gets records, every forgotten group has some.
+Unless that setting is lowered, a group with a topic expires by age only when memory is short.
 """
 
 from __future__ import annotations
@@ -131,7 +132,7 @@ class GroupExpiry:
         is_due = 2 * unused_ms >= config.retention_ms
         if not group.used_ms or (is_due and self._is_kept(group)):
             await self._cluster.run(group.group_id, ShareGroup.note_use)
-        elif unused_ms >= config.retention_ms:
+        elif unused_ms >= config.retention_ms and not self._is_spared(group, config):
             await self._maybe_delete(group.group_id, group.used_ms, "it has had no member for offsets.retention.minutes", drops_due_jobs=False)
 
     async def _maybe_delete(self, name: str, used_ms: int, reason: str, drops_due_jobs: bool) -> bool:
@@ -157,6 +158,10 @@ class GroupExpiry:
         if due:  # its own counters are gone
             self._context.troubles.report(DISPLACED, f"share group {name!r} has lost its place and {due} unfinished jobs to a new group", name, due)
         return True
+
+    def _is_spared(self, group: ShareGroup, config: GroupConfig) -> bool:
+        """Return whether the group stays, although it is unused. As a new group, it would skip the jobs that are sent before it comes back."""
+        return config.spares_offsets and any(group.existing_topics()) and not self._cluster.coordinators.is_half_full()
 
     def _is_kept(self, group: ShareGroup) -> bool:
         """Return whether an operator or a mirror has made the group wait for its members."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from chronik._jobs import dead_letters, settings
+from chronik._jobs import dead_letters
 from chronik._jobs.headers import HEADERS, Way, passed_on
 from chronik._kafka.records.reader import Record
 

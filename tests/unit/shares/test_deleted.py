@@ -260,6 +260,16 @@ def test_an_unused_group_expires_in_time_through_restarts():
     assert not groups(bench) and not bench.partition().shares.groups
 
 
+def test_by_default_a_group_that_has_finished_all_stays_until_memory_is_short(monkeypatch):
+    monkeypatch.setattr("broker.coordinator.groups.config.DEFAULT_RETENTION_MS", 60_000)
+    bench = Bench(broker=EXPIRING)
+    visit(bench, "g")
+    bench.wait(150_000)
+    assert groups(bench) == {"g"} and "g" in bench.partition().shares.groups
+    monkeypatch.setattr("broker.coordinator.runtime.coordinators.Coordinators.is_half_full", lambda _: True)
+    bench.until(lambda: not groups(bench))
+
+
 @pytest.mark.parametrize("kept_for", ["hold", "pause", "name", "delay", "letter", "member"])
 def test_a_group_that_holds_something_does_not_expire(kept_for):
     settings = {"hold": HOLD, "pause": {PAUSED_TOPICS: "jobs"}, "letter": LETTERS}.get(kept_for)
