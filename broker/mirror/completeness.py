@@ -15,7 +15,7 @@ from broker.metadata.operations.controller import sleep
 from broker.metadata.operations.mirrors import closed_topics, topics_of
 from broker.mirror.connection import SourceError
 from broker.mirror.context import MirrorContext
-from broker.mirror.copy import is_another_topic
+from broker.mirror.copy import is_another_topic, missed_tombstones
 from broker.mirror.following import wanted_topics
 from broker.mirror.positions import GroupOffsets, letter_places, offset_of, source_groups
 from broker.mirror.queues import SourceQueues, Told, reading_positions
@@ -139,7 +139,8 @@ class Completeness:
                 absent.add(topic.name)
         behind = "records of the source are not copied yet"
         reasons = ((one, one.reason or (behind if (one.end_offset or 0) < ends.get((one.topic, one.partition), 0) else "")) for one in partitions)
-        return [f"topic {name}, or a partition of it, has no copy here" for name in sorted(absent)] + texts_of(reasons)
+        uncopied = [f"topic {name}, or a partition of it, has no copy here" for name in sorted(absent)]
+        return uncopied + texts_of(reasons) + missed_tombstones(partitions)
 
     async def _groups_behind(self, topics: Sequence[str], theirs: Mapping[str, GroupOffsets], ends: Mapping[Place, int]) -> list[str]:
         ours = await self._mirrors.group_offsets(topics) if theirs else {}

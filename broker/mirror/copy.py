@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
 from broker.mirror.source import NO_TOPIC_ID, Leader
-from broker.mirror.status import PartitionStatus, State
+from broker.mirror.status import PartitionStatus, State, texts_of
 from broker.partition.copy_writer import CopyWriter
 from broker.partition.partition import Partition
 from chronik._kafka.gaps import Retained, skips_offsets
@@ -27,6 +27,11 @@ MARKER_LOST = "the copy rested for longer than delete.retention.ms, and the sour
 def is_another_topic(source_id: bytes, known_id: bytes) -> bool:
     """Topics of a cluster that was upgraded from before Kafka 2.8 may have no id yet."""
     return source_id != known_id and NO_TOPIC_ID not in (source_id, known_id)
+
+
+def missed_tombstones(partitions: Iterable[PartitionStatus]) -> list[str]:
+    """The copies that may differ from the source for good, although they have all of its offsets."""
+    return texts_of((one, one.warning) for one in partitions if one.warning == TOMBSTONES_MISSED)
 
 
 class Copy:
@@ -200,4 +205,5 @@ class Copy:
         lag_ms = 0 if lag == 0 and not reason else max(0, self._wall_time_ms() - self._complete_ms)
         opened = len(partition.producers.transactions.open)
         open_offset = partition.last_stable_offset if opened else None
-        return PartitionStatus(*self.place, state, end, self.source_end, lag, lag_ms, opened, reason, stored.warning, open_offset)
+        newest_ms = partition.max_timestamp
+        return PartitionStatus(*self.place, state, end, self.source_end, lag, lag_ms, opened, reason, stored.warning, open_offset, newest_ms)

@@ -18,6 +18,7 @@ from broker.mirror import repeats
 from broker.mirror.belongings import Belongings
 from broker.mirror.completeness import Completeness, lost_topics
 from broker.mirror.connection import SourceError
+from broker.mirror.copy import missed_tombstones
 from broker.mirror.following import follow_acls, follow_topics, make_plan, refusals, wanted_topics
 from broker.mirror.positions import GroupOffsets, source_groups, still_committing
 from broker.mirror.preview import SCHEMAS_TOPIC
@@ -102,7 +103,9 @@ class Promotion:
             return outcome
         checked = tuple((topic.topic_id, len(topic.partitions)) for topic in copies)
         handovers = _handovers(copies, partitions) if is_finalized(self._context.image(), RELEASE_0_3) else {}
-        await self._context.controller.submit(BeginPromotion(self._mirror.name, checked, not request.topics, handovers), INTERNAL_TIMEOUT_MS)
+        newest_ms = _newest_times(partitions) if request.force else {}
+        promotion = BeginPromotion(self._mirror.name, checked, not request.topics, handovers, newest_ms)
+        await self._context.controller.submit(promotion, INTERNAL_TIMEOUT_MS)
         await self._wait_until_open()
         await self._warn_of_late_writes()
         return outcome
@@ -172,6 +175,7 @@ class Promotion:
         outcome = self._outcome
         stopped = texts_of((one, one.reason) for one in partitions if one.state is State.STOPPED)
         refuse_if(stopped, "delete the topic here to copy it again, or keep it as it is with --force")
+        refuse_if(missed_tombstones(partitions), "or keep it as it is with --force")
         behind = [one for one in partitions if one.end_offset != self._ends.get((one.topic, one.partition), -1)]
         outcome.lag = sum(one.lag or 1 for one in behind)
         outcome.waiting = texts_of((one, one.reason) for one in partitions)
@@ -239,6 +243,11 @@ def _handovers(copies: Sequence[TopicImage], partitions: Sequence[PartitionStatu
 
     ends = {name: tuple(map(end, found)) for name, found in by_topic(partitions).items()}
     return {one.name: Handover(one.topic_id, one.origin.source_id, ends[one.name]) for one in copies if one.origin is not None}
+
+
+def _newest_times(partitions: Sequence[PartitionStatus]) -> dict[str, int]:
+    """A topic whose leaders name no time gets 0, so that its retention counts from now."""
+    return {name: max(0, *(one.newest_ms for one in found)) for name, found in by_topic(partitions).items()}
 
 
 def _losses(partitions: Sequence[PartitionStatus]) -> list[str]:

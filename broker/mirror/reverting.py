@@ -26,12 +26,14 @@ from broker.mirror.repeats import ONLY_OFFSETS, Repeats, finished_after_offset
 from broker.mirror.returning import Returned, ReturnRequest, deleted_text
 from broker.mirror.returning_queues import ReturningQueues
 from broker.mirror.service import Mirrors
-from broker.mirror.source import LATEST, Place, Source, leaders_of
+from broker.mirror.source import LATEST, TOPICS_PER_REQUEST, Place, Source, leaders_of
 from broker.mirror.topic_patterns import notes_on
 from broker.mirror.translating import Passage
 from broker.mirror.writing import has_share_groups, new_producer_id, set_offsets
+from broker.partition.config import TopicConfig
 from broker.settings.groups import GroupSettings
 from broker.settings.share_groups import groups_with_letters_in
+from chronik._jobs.expiry import AgeLimit, age_limit, oldest_kept
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 ATTEMPT_MS, PAUSE_MS = 4_000, 300
@@ -40,6 +42,7 @@ REPARTITION = "-repartition"
 """Kafka Streams deletes the records of the topics with this suffix when it has processed them."""
 CANCELLED = "a revert that was cancelled has given their records other offsets in the source"
 DIVERGED = "they follow records that only the source has, and which are still to be read there"
+TOO_OLD = "the source may delete records within minutes, because they are older than its retention.ms={}; to keep them, raise that there"
 BARE_LETTERS = (
     "name their jobs only by offset; if transactions or compaction have left gaps here, resend them first, or they will not find their jobs"
 )
@@ -210,6 +213,27 @@ class Revert:
         spans = ((place, self._cursors[place].own, door.start_offset) for place, door in doors.items())
         self._lose({place: deleted_text(offset, start) for place, offset, start in spans if offset < start})
 
+    async def _check_source_retention(self) -> None:
+        """Records keep their timestamps, so a source with a shorter retention deletes what is still kept here."""
+        context, names = self._context, sorted(self._topics)
+        now_ms = context.wall_time_ms()
+        limits: dict[str, AgeLimit] = {}
+        for start in range(0, len(names), TOPICS_PER_REQUEST):
+            for result in await self._source.settings(names[start : start + TOPICS_PER_REQUEST]):
+                limit = age_limit({one.name: one.value or "" for one in result.configs}, now_ms)
+                if limit is not None:
+                    limits[result.resource_name] = limit
+        firsts = {place: (key, self._cursors[place].own) for place, key in self._partitions.items() if place[0] in limits}
+        found = await context.ends.find(list(firsts.values()))
+        losses = {}
+        for (name, number), first in firsts.items():
+            time_ms = found[first].time_ms if first in found else -1
+            config = TopicConfig.parse(self._topics[name].configs, context.settings)
+            expires_here = config.deletes and config.retention_ms >= 0 and time_ms < oldest_kept(config.retention_ms, config.pause, now_ms)
+            if limits[name].expires(time_ms) and not expires_here:
+                losses[name, number] = TOO_OLD.format(limits[name].retention_ms)
+        self._lose(losses)
+
     def _lose(self, losses: Mapping[Place, str]) -> None:
         texts = [f"{name}-{number}: {text}" for (name, number), text in losses.items() if not name.endswith(REPARTITION)]
         refuse_if([] if self._request.accept_loss else texts, "revert the other records with --accept-loss, which lists all such partitions first")
@@ -271,7 +295,8 @@ class Revert:
         refuse_if([f"group {name} still commits offsets here" for name in moving], "stop the consumers first")
 
     async def _begin(self, source_ends: Mapping[Place, int], groups: Mapping[str, GroupOffsets]) -> None:
-        """Close the topics, unless the source has diverged or consumers run."""
+        """Close the topics, unless the source has diverged or would delete the records, or consumers run."""
+        await self._check_source_retention()
         for place, end in source_ends.items():
             if end != self._cursors[place].source:
                 await self._return(place)

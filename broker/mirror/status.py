@@ -43,6 +43,8 @@ class PartitionStatus(msgspec.Struct, frozen=True):
     reason: str = ""
     warning: str = ""
     open_offset: int | None = None
+    newest_ms: int = -1
+    """The highest timestamp of the copy."""
 
 
 class NodeReport(msgspec.Struct, frozen=True):

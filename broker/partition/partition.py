@@ -417,6 +417,11 @@ class Partition:
         self._context.check_retention(self.group_id)
         return True
 
+    @property
+    def max_timestamp(self) -> int:
+        """An upper bound of the records' timestamps, -1 if there are none."""
+        return self._max_timestamp
+
     def segments(self) -> Sequence[SegmentSummary]:
         """Return the segments of this replica's log, the active one last."""
         segments = self._group.log.segments()

@@ -8,6 +8,8 @@ from typing import Final, NamedTuple
 RETENTION_PAUSE: Final = "chronik.retention.pause"
 """A restore gives its topics this setting, as FROM-UNTIL in milliseconds. The second time is that of the restore."""
 PAUSE_FORM: Final = r"([0-9]{1,15})-([0-9]{1,15})"
+PAUSE_MS_MIN: Final = 300_000
+"""A shorter absence gets no pause. Retention is no more exact than that anyway."""
 
 
 class Pause(NamedTuple):

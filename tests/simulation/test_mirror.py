@@ -92,6 +92,35 @@ def test_own_retention_begins_with_the_promotion(move):
     move.wait(lambda: partition.log_start_offset == 15)
 
 
+def test_a_forced_promotion_keeps_what_has_expired_since_the_source_was_lost(begin):
+    move = begin()
+    move.source.logs[0].append(build_batch([Record(0, WALL_MS - 10 * 86_400_000, None, b"last")]))
+    move.create()
+    move.wait_for_copy()
+    move.source.up = False
+    assert move.promote(force=True)["promoted"]
+    move.run_for(15)
+    partition = move.cluster.nodes[1].partitions[move.groups[0]]
+    assert (partition.config.mirror, partition.log_start_offset) == ("", 0)
+
+
+def test_a_copy_that_may_keep_deleted_keys_is_not_complete(begin, monkeypatch):
+    monkeypatch.setattr("broker.mirror.copy.TOMBSTONE_MS_MIN", 10_000)
+    move = begin()
+    move.source.settings = {"cleanup.policy": "compact", "delete.retention.ms": "10000"}
+    move.write(move.source.logs[0])
+    move.create()
+    move.wait(lambda: move.ask("checked_status", "old", "")["complete"])
+    move.pause(True)
+    move.write(move.source.logs[0], gap=1)
+    move.run_for(15)
+    move.pause(False)
+    move.wait_for_copy()
+    assert not move.ask("checked_status", "old", "")["complete"]
+    assert "may keep deleted keys" in move.promote()["error"]
+    assert move.promote(force=True)["promoted"]
+
+
 def test_own_compaction_keeps_long_gaps(begin):
     move = begin(seed=1)
     log, process = move.source.logs[0], move.cluster.nodes[1]

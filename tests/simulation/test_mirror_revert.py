@@ -279,6 +279,18 @@ def test_deleted_records_need_consent_before_the_closing(moved):
     assert moved.logs[1].end == 4
 
 
+def test_records_that_the_source_would_delete_need_consent_before_the_closing(moved):
+    moved = moved(retention_ms="-1")
+    old = build_batch([Record(0, WALL_MS - 10 * 86_400_000, None, b"old")])
+    assert not moved.call(1, lambda partition, done: partition.append(memoryview(old), -1, done)).error
+    assert not moved.write(0) and moved.attempt(dry_run=True)["warnings"] == []
+    moved.move.source.settings["retention.ms"] = "604800000"
+    refusal = moved.attempt()["error"]
+    assert refusal.startswith("copied-1: the source may delete records") and not moved.write(1)
+    moved.revert(accept_loss=True)
+    moved.check()
+
+
 @pytest.mark.parametrize("way_back", [True, False])
 def test_new_tombstones_stay_as_long_as_the_mirror(moved, way_back):
     moved = moved(cleanup_policy="compact", delete_retention_ms="1000", segment_ms="1000", min_cleanable_dirty_ratio="0")

@@ -16,6 +16,7 @@ from broker.metadata.mirrors import LOCAL_SETTINGS, Handover, Mirror, SourceAcce
 from broker.metadata.operations.acls import CreateAcls, check_acl
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
+from broker.metadata.operations.pauses import maybe_pause_retention
 from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey, partition_specs
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.acls import Acl, Pattern, Resource
@@ -235,6 +236,8 @@ class BeginPromotion(OperationBase, frozen=True, omit_defaults=True):
     topics: tuple[tuple[bytes, int], ...]
     ends: bool = False
     handovers: dict[str, Handover] = msgspec.field(default_factory=dict)
+    newest_ms: dict[str, int] = msgspec.field(default_factory=dict)
+    """In a forced promotion, the time of each topic's newest record. The source may have been lost ever since."""
 
     def execute(self, draft: Draft) -> OperationResult:
         mirror, checked = find_mirror(draft.image, self.name), dict(self.topics)
@@ -245,6 +248,8 @@ class BeginPromotion(OperationBase, frozen=True, omit_defaults=True):
                 raise KafkaError(ErrorCode.POLICY_VIOLATION, f"topic {topic.name} has just got new partitions; promote again")
         for topic in chosen:
             draft.add(r.OriginChanged(topic.topic_id, TopicOrigin(self.name, b"", promoting=True)))
+            if topic.name in self.newest_ms:
+                maybe_pause_retention(draft, topic, self.newest_ms[topic.name])
         if is_finalized(draft.image, RELEASE_0_3):
             names = {topic.name for topic in chosen}
             kept = {name: one for name, one in mirror.handovers.items() if name not in names}

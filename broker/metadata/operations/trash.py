@@ -12,6 +12,7 @@ from broker.metadata.levels import RELEASE_0_7, TRASH, check_finalized
 from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.epochs import first_epoch, retire_epochs
 from broker.metadata.operations.operation import OperationBase
+from broker.metadata.operations.pauses import maybe_pause_retention
 from broker.metadata.topic_names import check_topic_collision
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -59,6 +60,7 @@ class RestoreTopic(OperationBase, frozen=True, omit_defaults=True):
         if not found:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"There is no deleted topic {self.name} that can be restored.")
         topic = found[-1]
+        deleted_ms = image.trash[topic.topic_id].deleted_ms
         present = image.topics.get(topic.name) if self.replace else None
         if present is None:
             check_topic_collision(topic.name, image.topics, draft.by_folded_name)
@@ -68,6 +70,7 @@ class RestoreTopic(OperationBase, frozen=True, omit_defaults=True):
             if not trash(draft, present, topic.topic_id):
                 delete_data(draft, present)
         draft.add(r.TopicRestored(topic.topic_id, topic.name, first_epoch(draft.image, topic.name, topic.topic_id)))
+        maybe_pause_retention(draft, topic, deleted_ms)
         draft.reset_load()
         return OperationResult()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.metadata.builder import image_records
-from broker.metadata.levels import TASKS, TRASH
+from broker.metadata.levels import FEATURE_LEVEL, TASKS, TRASH
 from broker.metadata.operations import trash as trash_operations
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.operations.operations import (
@@ -21,6 +21,8 @@ from broker.metadata.operations.operations import (
     TopicKey,
     UnregisterBroker,
 )
+from broker.metadata.operations.upgrade import FinalizeUpgrade
+from broker.partition.config import TopicConfig
 from broker.settings.broker import KEEP_DELETED
 from chronik._kafka.errors import ErrorCode
 from tests.unit.metadata.clusters import cluster
@@ -54,6 +56,19 @@ def test_a_deleted_topic_comes_back_as_it_was() -> None:
     assert replica.run(RestoreTopic("orders")).error == 0
     assert replica.machine.image.topics == {"orders": before} and replica.machine.image.trash == {}
     assert replica.run(RestoreTopic("orders")).error == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def test_the_time_since_the_deletion_does_not_count_towards_retention() -> None:
+    now_ms = 1_000_000
+    replica = leading(3, ControllerPolicy(keep_deleted_ms=lambda: 1 << 40, wall_time_ms=lambda: now_ms))
+    replica.run(FinalizeUpgrade(FEATURE_LEVEL))
+    create(replica, "orders", ONE)
+    for _ in range(2):
+        delete(replica, "orders")
+        now_ms += 3_600_000
+        assert replica.run(RestoreTopic("orders")).error == 0
+    pause = TopicConfig.parse(replica.machine.image.topics["orders"].configs).pause
+    assert now_ms - pause.age_begins_ms(999_999) == 1
 
 
 def test_topics_of_one_name_are_kept_beside_each_other() -> None:

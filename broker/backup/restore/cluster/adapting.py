@@ -22,12 +22,10 @@ from broker.settings.inherited import INHERITED, can_be_inherited, is_configured
 from broker.settings.kept import stored_value
 from broker.settings.live import ALL_BROKERS
 from chronik._jobs.settings import SCHEDULE_PREFIX
-from chronik._kafka.pause import RETENTION_PAUSE, Pause, parse_pause
+from chronik._kafka.pause import PAUSE_MS_MIN, RETENTION_PAUSE, Pause, parse_pause
 
 MIN_INSYNC = "min.insync.replicas"
 REPLICAS = "default.replication.factor"
-PAUSE_MS_MIN = 300_000
-"""A younger backup gets no pause. Retention is no more exact than that anyway."""
 NAMES_MAX = 5
 _DELETING = ("retention.ms", "retention.bytes", "cleanup.policy", "delete.retention.ms", "min.compaction.lag.ms")
 _NOT_NAMED = ("authorizer.class.name", "sasl.enabled.mechanisms", "offsets.topic.", "transaction.state.log.")
