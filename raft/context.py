@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from chronik._base.errors import ConflictError
 from raft.api import Clock, Disk, Lane
-from raft.peer import Peer, Timing
+from raft.peer import NEVER, Peer, Timing
 from raft.promises import Promises
 from raft.slack import DELAYS_PER_TICK, Slack
 from raft.timers import Timers
@@ -56,12 +56,17 @@ class Context:
         self.uncommitted_entries = 0
         self.uncommitted_groups = 0
         self.on_conflict: Callable[[GroupId, ConflictError], None] | None = None  # must quarantine the group; without it the node stops
+        self.on_peer_flushed: Callable[[], None] | None = None  # called when a `Peer.flushed_number` has increased
         self._on_turn = on_turn
         self._on_fatal = on_fatal
 
     def timeout_for(self, peer: Peer) -> int:
         """The election timeout, extended while this node or the peer is overloaded. Never for a lease."""
         return self.timing.election_timeout_min + max(self.slack.ms, peer.slack.ms)
+
+    def responds(self, peer: Peer) -> bool:
+        """Whether the peer has responded to a heartbeat of the last election timeout. False after a pause of this process."""
+        return peer.responded_ms != NEVER and self.clock.now_ms() - peer.responded_ms <= self.timeout_for(peer)
 
     def slack_ms(self) -> int:
         """The largest slack of this node and the connected peers; 0 unless one of them is overloaded."""

@@ -102,7 +102,7 @@ class Driver:
         self.peers = context.peers
         self.catching_up = CatchingUp(context, self.groups, settings.max_waiting_bytes, settings.max_catch_up_bytes)
         dropped = self.catching_up.append_dropped
-        self.post = Post(context, identity, world.network, settings.max_message_bytes, settings.max_waiting_bytes, dropped)
+        self.post = Post(context, identity, world.network, store, settings.max_message_bytes, settings.max_waiting_bytes, dropped)
         self._backlog = Backlog(context, self.groups, settings.groups_per_step)
         self.elections = Elections(context, self.groups, world.random, self.post, self._backlog, events.on_peer_silent)
         self.flushing = Flushing(context, self.groups, store, self.post, events.on_flush, settings.gather_ms)

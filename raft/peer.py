@@ -84,6 +84,7 @@ class Peer:
         "call_responses",
         "calls",
         "carried",
+        "closed_ms",
         "congested",
         "control_session",
         "data_acked",
@@ -93,6 +94,7 @@ class Peer:
         "data_sent",
         "data_sent_ms",
         "fastest_ms",
+        "flushed_number",
         "following",
         "heard_ms",
         "incarnation",
@@ -120,6 +122,8 @@ class Peer:
     def __init__(self, node: int) -> None:
         self.node = node
         self.incarnation = 0
+        self.flushed_number = 0  # the last flush of that process, from its heartbeats; 0 = unknown
+        self.closed_ms = NEVER  # when a control session ended while the peer responded; see `has_ended`
         self.out = [False, False]  # by lane: whether our session is open
         self.into = [False, False]  # by lane: whether the peer's session is open
         self.requests: list[list[tuple[GroupId, Message]]] = [[], []]
@@ -165,6 +169,11 @@ class Peer:
     def needs_every_beat(self) -> bool:
         """Whether the peer follows one of our groups, has to hear something, or has not responded lately."""
         return bool(self.agreed or self.news or self.calls or self.requests[Lane.CONTROL]) or self.silent or self.acked_ms == NEVER
+
+    def has_ended(self) -> bool:
+        """Whether the peer's process was seen to its end: it responded until its sessions were closed. A silent one may still run."""
+        is_connected = self.out[Lane.CONTROL] or self.into[Lane.CONTROL]
+        return not is_connected and self.closed_ms != NEVER and self.closed_ms >= self.responded_ms
 
     def delay_ms(self, now_ms: int) -> int:
         """How much longer than the network needs the oldest heartbeat has waited for its response."""

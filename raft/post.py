@@ -20,6 +20,7 @@ from raft.group import RaftGroup
 from raft.peer import Peer
 from raft.wire import MAX_MESSAGES as ENTRIES_MAX
 from raft.wire import Batch, LeaderNews, NodeIdentity, encode_batch
+from wal.api import WalStore
 from wal.entry import GroupId
 
 log = logging.getLogger("chronik_raft")
@@ -58,6 +59,7 @@ class Post:
         context: Context,
         identity: NodeIdentity,
         network: Network,
+        store: WalStore,
         max_message_bytes: int,
         max_waiting_bytes: int,
         append_dropped: Callable[[GroupId, Message, bool], None],
@@ -69,6 +71,7 @@ class Post:
         self.max_message_bytes = max_message_bytes
         self.max_waiting_bytes = max_waiting_bytes
         self.append_dropped = append_dropped
+        self._store = store
         self._schedule_turn = context.schedule_turn
         self._slack = context.slack
         self._timer_set = False
@@ -208,6 +211,7 @@ class Post:
             news = dict(islice(news.items(), MESSAGES_MAX))
         batch.beat = peer.next_beat(self.clock.now_ms())
         batch.news = list(news.values())
+        batch.flushed_number = self._store.flushed_number
         self._send_batch(peer, Lane.CONTROL, batch)
         if log.isEnabledFor(logging.DEBUG):
             log_messages.heartbeat_sent(peer.node)

@@ -81,6 +81,10 @@ class Receiving:
             if lane == Lane.CONTROL and batch.beat:
                 self._elections.heard(peer)
                 peer.beat_to_answer = batch.beat
+                if batch.flushed_number > peer.flushed_number and believed:
+                    peer.flushed_number = batch.flushed_number
+                    if context.on_peer_flushed is not None:
+                        context.on_peer_flushed()
             elif batch.beat:
                 peer.data_seen = max(peer.data_seen, batch.beat)
             if batch.beat and not context.turn_scheduled:

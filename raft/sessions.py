@@ -11,7 +11,7 @@ from raft.context import Context
 from raft.core.replica_id import node_of
 from raft.elections import Elections
 from raft.group import RaftGroup
-from raft.peer import Peer
+from raft.peer import NEVER, Peer
 from raft.post import Post
 from wal.entry import GroupId
 
@@ -61,6 +61,9 @@ class Sessions:
             if peer.incarnation:
                 self._elections.release_followers(peer)  # a new process leads no group
             peer.incarnation = incarnation
+            peer.flushed_number = 0
+        if lane == Lane.CONTROL:
+            peer.closed_ms = NEVER
         peer.refused = False
         if not outgoing:
             peer.into[lane] = True
@@ -109,6 +112,9 @@ class Sessions:
         peer = self._context.peers.get(node)
         if peer is None:
             return
+        is_open = peer.out[lane] if outgoing else peer.into[lane]
+        if lane == Lane.CONTROL and is_open and self._context.responds(peer):
+            peer.closed_ms = self._context.clock.now_ms()
         if outgoing:
             if lane == Lane.CONTROL and peer.out[lane]:
                 self._elections.watch_led_with(peer)

@@ -32,6 +32,7 @@ _ENTRY: Final = Struct("<BxxxIIIqqq")
 _NEWS: Final = Struct("<20sqIHxx")
 _NODE: Final = Struct("<I")
 _CALL: Final = Struct("<QBxxxI")
+_FLUSHED: Final = Struct("<QI")
 _NOBODY: Final = 0xFFFFFFFF
 
 _TAG_CLUSTER: Final = 0x100A  # and the length, 16
@@ -44,6 +45,7 @@ _TAG_ENTRIES: Final = b"\x3a"
 _TAG_NEWS: Final = b"\x42"
 _TAG_ECHO: Final = b"\x49"
 _TAG_CALLS: Final = b"\x52"
+_TAG_FLUSHED: Final = b"\x5a"
 _TAG_PAYLOAD: Final = b"\x7a"
 _PREFIX_TAGS: Final = (_TAG_CLUSTER, _TAG_SENDER, _TAG_INCARNATION, _TAG_BEAT, _TAG_CRC)
 
@@ -95,9 +97,10 @@ class Batch:
     `beat`: sequence number of a heartbeat or data message; the response returns it. 0 = none. `echo`: the same as `beat` of a response, for responses
     that are sent together with requests; in the response to a heartbeat, the ms of a promise (`raft.promises`). 0 = none.
     `calls`: calls in a request, and their responses in a response; only on the control lane.
+    `flushed_number`: in a heartbeat, the last flush that the sender has completed. 0 = unknown.
     """
 
-    __slots__ = ("beat", "calls", "echo", "messages", "news")
+    __slots__ = ("beat", "calls", "echo", "flushed_number", "messages", "news")
 
     def __init__(
         self, messages: list[tuple[GroupId, Message]] | None = None, beat: int = 0, news: list[LeaderNews] | None = None, echo: int = 0
@@ -107,6 +110,7 @@ class Batch:
         self.news: list[LeaderNews] = [] if news is None else news
         self.echo = echo
         self.calls: list[Call] | None = None
+        self.flushed_number = 0
 
 
 class NodeIdentity(NamedTuple):
@@ -124,7 +128,21 @@ _identity: Final[Callable[[bytes, int, int], NodeIdentity]] = lru_cache(maxsize=
 class _Fields:
     """The fields of a received message. The tables are copies, because `bytes` are faster to read; the payload stays where it is."""
 
-    __slots__ = ("beat", "calls", "cluster_id", "crc", "echo", "entries", "incarnation", "messages", "news", "payload_end", "payload_start", "sender")
+    __slots__ = (
+        "beat",
+        "calls",
+        "cluster_id",
+        "crc",
+        "echo",
+        "entries",
+        "flushed",
+        "incarnation",
+        "messages",
+        "news",
+        "payload_end",
+        "payload_start",
+        "sender",
+    )
 
     def __init__(self) -> None:
         self.cluster_id = b""
@@ -137,6 +155,7 @@ class _Fields:
         self.entries = b""
         self.news = b""
         self.calls = b""
+        self.flushed = b""
         self.payload_start = 0
         self.payload_end = 0
 
@@ -198,6 +217,8 @@ def _encode_headers(identity: NodeIdentity, batch: Batch, messages: bytes, entri
         _add_table(parts, _TAG_NEWS, news)
     if calls:
         _add_table(parts, _TAG_CALLS, calls)
+    if batch.flushed_number:
+        _add_table(parts, _TAG_FLUSHED, _encode_flushed(batch.flushed_number))
     if payload_size:
         parts.append(_TAG_PAYLOAD)
         parts.append(_varint(payload_size))
@@ -227,6 +248,8 @@ def decode_batch(data: memoryview) -> tuple[NodeIdentity, Batch]:
     batch = Batch(_decode_messages(fields, data), fields.beat, news, fields.echo)
     if fields.calls:
         batch.calls = _decode_calls(fields.calls)
+    if fields.flushed:
+        batch.flushed_number = _decode_flushed(fields.flushed)
     return _identity(fields.cluster_id, fields.sender, fields.incarnation), batch
 
 
@@ -337,6 +360,18 @@ def _decode_calls(data: bytes) -> list[Call]:
     return result
 
 
+def _encode_flushed(number: int) -> bytes:
+    """The field has a checksum of its own, because older releases skip it when they verify the headers."""
+    return _FLUSHED.pack(number, crc32c(number.to_bytes(8, "little")))
+
+
+def _decode_flushed(data: bytes) -> int:
+    number = int.from_bytes(data[:8], "little")
+    if data != _encode_flushed(number):
+        raise WireError("the number of the last flush does not match its checksum")
+    return number
+
+
 def _varint(value: int) -> bytes:
     encoded = 0
     shift = 0
@@ -419,6 +454,8 @@ def _take_block(fields: _Fields, field: int, data: bytes, start: int, end: int) 
         fields.news = data[start:end]
     elif field == 10:
         fields.calls = data[start:end]
+    elif field == 11:
+        fields.flushed = data[start:end]
     elif field == 15:
         fields.payload_start = start
         fields.payload_end = end

@@ -373,6 +373,10 @@ class WalStore(Protocol):
     def removing_topics(self) -> set[bytes]:
         """Ids of the topics with a group for which `is_removing` is true."""
 
+    @property
+    def flushed_number(self) -> int:
+        """The number of the last completed flush. It continues after a restart, and decreases only if the journal has lost flushes."""
+
     def has_staged(self) -> bool: ...
 
     def note_idle(self) -> None:

@@ -29,6 +29,10 @@ NOT_RUNNING = "the node is not running"
 """Parts of `why_silent`, by which health chooses its advice."""
 
 
+class UnknownMethodError(ConnectionError):
+    """The called node has answered that it serves no such method, as an older release does."""
+
+
 class Transport(Network, Protocol):
     """The methods of `raft.transport.network.GrpcNetwork` that a node uses; described there."""
 
@@ -249,7 +253,7 @@ class Links:
     async def _call(self, target: int | str, method: str, payload: bytes, timeout_ms: int) -> bytes:
         if self._network is None:
             raise ConnectionError("this node is not part of a cluster (cluster.enabled is false)")
-        from raft.transport.options import REFUSED_CODE, WRONG_CLUSTER_CODE, RemoteError, UnreachableError
+        from raft.transport.options import REFUSED_CODE, UNKNOWN_METHOD_CODE, WRONG_CLUSTER_CODE, RemoteError, UnreachableError
 
         try:
             return await self._network.call(target, method, payload, timeout_ms)
@@ -258,5 +262,9 @@ class Links:
                 raise TimeoutError(str(error)) from error
             raise ConnectionRefusedError(str(error)) from error
         except RemoteError as error:
-            kinds: dict[int, type[OSError]] = {WRONG_CLUSTER_CODE: ConnectionAbortedError, REFUSED_CODE: PermissionError}
+            kinds: dict[int, type[OSError]] = {
+                WRONG_CLUSTER_CODE: ConnectionAbortedError,
+                REFUSED_CODE: PermissionError,
+                UNKNOWN_METHOD_CODE: UnknownMethodError,
+            }
             raise kinds.get(error.code, ConnectionError)(error.text) from error

@@ -1,7 +1,8 @@
 """Composition root: creates the parts of a node, starts and stops them in order.
 
-Start: data directory and recovery, Raft listener, find or create the cluster, `__meta`, partitions, registration, Kafka listener, admin interface. A
-fatal error (a failed fsync, a broken invariant) stops all acknowledgements at once, then ends the process with its cause.
+Start: data directory and recovery, Raft listener, check for an older copy, find or create the cluster, `__meta`, partitions, registration, Kafka
+listener, admin interface. A fatal error (a failed fsync, a broken invariant) stops all acknowledgements at once, then ends the process with its
+cause.
 """
 
 from __future__ import annotations
@@ -46,12 +47,13 @@ from broker.node.health.setting_warnings import SettingWarnings
 from broker.node.health.status import NodeView
 from broker.node.inspector import Inspector
 from broker.node.joining import Joining
-from broker.node.older_copy import Recovered, check_not_older, serve_remembered
+from broker.node.older_copy import check_not_older
 from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
 from broker.node.parts.progress import Progress
-from broker.node.term_jump import TermJump
+from broker.node.term_jump import jump_terms
+from broker.node.witness import Witness
 from broker.partition.api import Partitions
 from broker.refused import Refused
 from broker.replicas.commit_marks import CommitMarks, MarkFile, apply_marks
@@ -151,6 +153,7 @@ class Node:
         self._task_notes: dict[int, str] = {}
         self.health = Health(self.base, self.progress, self._task_notes)
         self.view = NodeView(self.base, self.progress, self.health)
+        self._witness = Witness(self.base, self.health.neighbours.last_report)
         self._room = Room(self.base, self.progress, self.health)
         self._movement = Movement(self.base, self.health, self._room)
         self._spreading: Spreading | None = None
@@ -169,6 +172,7 @@ class Node:
     async def start(self) -> None:
         """Join the cluster and open the Kafka port. Errors are explained to the user by `cli.exits`."""
         base, progress = self.base, self.progress
+        self._witness.serve()
         await base.links.start(base.incarnation)
         if base.config.cluster_enabled:
             raft, text = base.config.raft, "Raft on %s: heartbeat every %d ms, election timeout %d to %d ms"
@@ -176,19 +180,16 @@ class Node:
         lost = LostEntries(base.files, base.quarantine, base.store.quarantined, base.disk, base.troubles, base.tasks.spawn)
         joining = Joining(base, progress, lost)
         joining.serve_peers()
-        serve_remembered(base, self.health.neighbours)
-        recovered = Recovered.of(base)
-        seeds_remember = await check_not_older(base, recovered)
+        is_remembered = await check_not_older(base, self._witness, progress)
         found = await joining.find()
         marks = MarkFile(base.files, base.directory)
         apply_marks(marks.load(), base.store.groups)
         member = Member(base, joining.create_meta(found), self.health.short_of_disk, lambda: self.health.unfit)
-        jump = None if seeds_remember else TermJump(base, member, recovered)
+        if not is_remembered:
+            jump_terms(base, member)
         self._take_part(joining, member)
         base.tasks.spawn(joining.watch_meta(member, self.health.has_sound_meta_source, self.restart.set), essential=True)
         progress.stage = "catching_up"
-        if jump is not None:
-            await jump.maybe_call_off()
         await joining.register(member)
         await member.clocks.read()  # before this node takes its own clock for right
         member.serve()
@@ -265,6 +266,7 @@ class Node:
             if old.brokers is not new.brokers:
                 joining.know_peers(member, new)
                 joining.check_standing(member, new)
+                self._witness.note_change()
                 if self._tasks is not None:  # a node may have returned to an older release
                     self._reporting.maybe_start(partial(joining.report_level, member))
             member.on_image(old, new)
@@ -283,6 +285,7 @@ class Node:
         joining.know_peers(member, base.image())
         on_image(MetadataImage(), base.image())
         self.progress.member = member
+        self._witness.watch(member.driver.context, member.identity.cluster_id)
         member.driver.start()
         inspector = Inspector(member.driver, base.machine, member.meta_members)
         base.links.attach(member.driver, inspector, member.starts.source, member.starts.receiver, member.driver.identity.cluster_id)
@@ -327,6 +330,7 @@ class Node:
         if member is not None:
             member.driver.stop()
         await base.links.stop()
+        await self._witness.stop(DISK_GRACE_FAILED_S if failed else DISK_GRACE_S)
         base.disk.stop(DISK_GRACE_FAILED_S if failed else DISK_GRACE_S)
         base.store.close()
         await self.health.local_tasks.stop()

@@ -155,7 +155,7 @@ _OWN_KEYS = """
 
     cluster.enabled cluster.node_id cluster.worker cluster.node_addr cluster.advertised_node_addr cluster.seed_nodes
 
-    cluster.raft.election_timeout_max_ms cluster.raft.pre_vote cluster.raft.install_snapshot_timeout_secs
+    cluster.raft.election_timeout_max_ms cluster.raft.pre_vote cluster.raft.peer_wait_ms cluster.raft.install_snapshot_timeout_secs
     cluster.raft.commit_batch_timeout_ms cluster.raft.commit_batch_size cluster.raft.max_pending_entries cluster.raft.max_pending_bytes
     cluster.raft.max_payload_entries cluster.raft.enable_pipeline cluster.raft.max_in_flight
     cluster.raft.snapshot_log_size_threshold cluster.raft.log_compaction_threshold cluster.raft.max_snapshot_chunk_size

@@ -149,6 +149,7 @@ class Layout:
         if self.options.nodes > 1:
             flags["cluster.node_addr"] = self._raft[node_id]
             flags["cluster.seed_nodes"] = ",".join(f"{other}@{address}" for other, address in self._raft.items())
+            flags["cluster.raft.peer_wait_ms"] = 0  # tests stop all nodes and start only some, and their disks do not go back
         if self.certificates is not None:
             flags["kafka_tls.cert_file"] = flags["admin.tls_cert_file"] = str(self.certificates.node_file)
             if self.options.tls == MUTUAL:

@@ -27,7 +27,7 @@ REFUSED: SnapshotError
 FAILED: SnapshotError
 
 class RaftBatch(_message.Message):
-    __slots__ = ("cluster_id", "sender", "incarnation", "beat", "headers_crc", "messages", "entries", "news", "echo", "calls", "payload")
+    __slots__ = ("cluster_id", "sender", "incarnation", "beat", "headers_crc", "messages", "entries", "news", "echo", "calls", "flushed", "payload")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,7 @@ class RaftBatch(_message.Message):
     NEWS_FIELD_NUMBER: _ClassVar[int]
     ECHO_FIELD_NUMBER: _ClassVar[int]
     CALLS_FIELD_NUMBER: _ClassVar[int]
+    FLUSHED_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     cluster_id: bytes
     sender: int
@@ -49,8 +50,9 @@ class RaftBatch(_message.Message):
     news: bytes
     echo: int
     calls: bytes
+    flushed: bytes
     payload: bytes
-    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., incarnation: _Optional[int] = ..., beat: _Optional[int] = ..., headers_crc: _Optional[int] = ..., messages: _Optional[bytes] = ..., entries: _Optional[bytes] = ..., news: _Optional[bytes] = ..., echo: _Optional[int] = ..., calls: _Optional[bytes] = ..., payload: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[bytes] = ..., sender: _Optional[int] = ..., incarnation: _Optional[int] = ..., beat: _Optional[int] = ..., headers_crc: _Optional[int] = ..., messages: _Optional[bytes] = ..., entries: _Optional[bytes] = ..., news: _Optional[bytes] = ..., echo: _Optional[int] = ..., calls: _Optional[bytes] = ..., flushed: _Optional[bytes] = ..., payload: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
     __slots__ = ("cluster_id", "topic_id", "partition", "node_id", "incarnation", "index", "term", "total_size", "position", "crc", "data")

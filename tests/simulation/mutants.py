@@ -27,7 +27,7 @@ from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
 from tests.simulation.pipelining.mutants import PIPELINING_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
-from tests.simulation.whole.mutants import NODE_MUTANTS
+from tests.simulation.whole.mutants import NODE_MUTANTS, OLDER_DISK_MUTANTS
 from tests.simulation.wide.mutants import WIDE_MUTANTS
 from tests.simulation.workloads import run_seed
 from tests.support.examples import some
@@ -40,6 +40,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "cleaning": CLEANING_MUTANTS,
     "markers": MARKER_MUTANTS,
     "cluster": NODE_MUTANTS,
+    "older_disks": OLDER_DISK_MUTANTS,
     "pipelining": PIPELINING_MUTANTS,
     "wide": WIDE_MUTANTS,
     "queues": QUEUE_MUTANTS,

@@ -15,6 +15,7 @@ SHORT_RUNS = {
     "cleaning": (1, {}),
     "markers": (5, {}),
     "cluster": (4, _FEW_EVENTS),
+    "older_disks": (0, {"nodes": 3, "rounds": 1}),
     "pipelining": (4, _FEW_EVENTS),
     "wide": (4, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),

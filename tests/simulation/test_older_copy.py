@@ -1,61 +1,47 @@
-"""After an outage of all nodes, one starts from an older copy of its disk and forms a majority with a node that was behind.
-
-Every acknowledged record must then be in its partition, or in the files that the third node has saved. Health must report these until they are gone.
-"""
+"""Scenes of nodes that start after an outage, with their own disks or with older copies. The workload `older_disks` has the random ones."""
 
 import json
-from functools import partial
 
 import pytest
 
+from broker.node.older_copy import ACCEPT_FILE
+from broker.node.witness import METHOD_REMEMBERED, Witness
 from broker.replicas.lost_entries import LOST, METADATA, RECORDS
 from tests.simulation.scheduler import SECOND_US
-from tests.simulation.whole.cluster import HEAL_US, STEP_US, TOPICS, WholeCluster
+from tests.simulation.whole.cluster import TOPICS
+from tests.simulation.whole.older_disks import KNOWN_AFTER_S, PEER_WAIT_S, OlderDisks
 from tests.support.examples import examples
-from wal.filesystem import read_file
+from wal.filesystem import read_file, write_durably
 
 pytestmark = pytest.mark.medium
 
 LOST_FOLDER = "data/quarantine/lost"
+QUICK_S = 4
+"""A start that waits for no absent node, with its elections."""
 
 
-class Outage(WholeCluster):
-    """Raft's invariants are not checked: the older copy breaks them."""
+class Outage(OlderDisks):
+    """Three nodes with roles; the others are bystanders."""
 
-    def __init__(self, seed):
-        super().__init__(seed, nodes=3)
+    def __init__(self, seed, nodes=3):
+        super().__init__(seed, nodes)
         self.pace_us = 2 * SECOND_US
         self.complete, self.behind, self.older = self.random.sample(list(self.nodes.values()), 3)
+        self.begin()
+
+    def stop(self, process):
+        """SIGTERM."""
+        stopping = []
+        process.clock.run(lambda: stopping.append(process.begin(process.node.stop())))
+        self.wait(lambda: stopping and stopping[0].done())
+        process.crash("none")
+
+    def crash_all(self):
         for process in self.nodes.values():
-            process.start()
-        for name in TOPICS:
-            self.scheduler.at(SECOND_US, partial(self.administrator.create, name, 2))
-        self._heal()
+            process.crash()
 
-    def producers(self):
-        return [producer for producers in self.topics.values() for producer in producers]
-
-    def pass_time(self, seconds):
-        """Nodes that ask for a restart get it."""
-        for _ in range(int(seconds * SECOND_US) // STEP_US):
-            self.scheduler.run_until(self.scheduler.now_us + STEP_US)
-            for process in self.nodes.values():
-                if process.running and process.node.restart.is_set():
-                    process.crash()
-                    process.start()
-
-    def wait(self, condition):
-        deadline_us = self.scheduler.now_us + HEAL_US
-        while not condition():
-            assert self.scheduler.now_us < deadline_us, self.why_not_settled()
-            self.pass_time(1)
-
-    def write(self, seconds):
-        for producer in self.producers():
-            producer.paused = False
-            if producer.idle:
-                producer.next_batch()
-        self.pass_time(seconds)
+    def problems(self, process):
+        return " ".join(problem.reason for problem in process.node.health.own_problems())
 
     def new_producers(self):
         """The partitions have forgotten the sequence numbers of the old ones."""
@@ -75,12 +61,176 @@ class Outage(WholeCluster):
 def outage(request):
     cluster = Outage(request.param)
     yield cluster
+    cluster.end()
+
+
+@pytest.fixture(params=[3, 5])
+def cluster(request):
+    """With five nodes, some are no seeds."""
+    cluster = Outage(0, request.param)
+    yield cluster
+    cluster.end()
+
+
+def test_a_restart_beside_a_dead_node_does_not_wait(cluster):
+    dead, restarted = cluster.complete, cluster.older
+    cluster.cut_off(dead)
+    dead.crash()
+    for end in (cluster.stop, lambda process: process.crash()):
+        cluster.write(3)
+        end(restarted)
+        cluster.pass_time(2 * PEER_WAIT_S)
+        restarted.start()
+        assert cluster.wait(lambda: restarted.serving) < QUICK_S
+
+
+def test_a_restart_of_all_nodes_waits_only_for_the_last_one(cluster):
+    cluster.write(2)
+    cluster.crash_all()
     for process in cluster.nodes.values():
-        process.clock.alive = False
+        cluster.pass_time(1)
+        assert not any(other.up for other in cluster.nodes.values())
+        process.start()
+    assert cluster.wait(lambda: all(process.up for process in cluster.nodes.values())) <= 0.2
+
+
+def test_a_node_that_never_returns_is_awaited_for_the_stated_time(cluster):
+    dead, first = cluster.complete, cluster.older
+    others = [process for process in cluster.nodes.values() if process is not dead]
+    cluster.write(2)
+    cluster.crash_all()
+    first.start()
+    cluster.pass_time(2 * PEER_WAIT_S)
+    assert not first.up and "it cannot start without a majority" in cluster.problems(first)
+    for process in others:
+        process.start()
+    cluster.pass_time(PEER_WAIT_S - 1.2)
+    assert not any(process.up for process in others)
+    assert f"waits for node {dead.id}, which may know" in cluster.problems(first) and "without an answer in 2 s" in cluster.problems(first)
+    assert cluster.wait(lambda: all(process.serving for process in others)) < 2 + QUICK_S
+
+
+@pytest.mark.parametrize("outage", [0], indirect=True)
+def test_a_node_that_saw_the_end_and_was_cut_off_then_does_not_vouch(outage):
+    complete, behind, older = outage.complete, outage.behind, outage.older
+    outage.stop(older)
+    archive = older.files.clone()
+    outage.cut_off(behind)
+    older.start()
+    outage.write(6)
+    older.crash()
+    complete.crash()
+    outage.network.cuts.clear()
+    outage.put_back(older, archive)
+    older.start()
+    outage.pass_time(PEER_WAIT_S - 2)
+    assert not older.up
+    complete.start()
+    outage.wait(lambda: outage.refusals)
+    assert f"node {complete.id} knows of a later start" in outage.refusals[older.id]
+
+
+@pytest.mark.parametrize("outage", [0], indirect=True)
+def test_a_refusal_lasts_and_nobody_waits_for_the_refused_node(outage):
+    complete, behind, older = outage.complete, outage.behind, outage.older
+    snapshot = older.files.clone()
+    outage.write(3)
+    outage.crash_all()
+    outage.put_back(older, snapshot)
+    for _ in range(3):  # starts that end while they wait must not make the copy look newer
+        older.start()
+        outage.pass_time(1)
+        older.crash()
+    behind.start()
+    older.start()
+    outage.wait(lambda: outage.refusals)
+    outage.pass_time(5)
+    complete.start()
+    assert outage.wait(lambda: complete.serving and behind.serving) < QUICK_S
+    outage.crash_all()
+    older.start()
+    outage.refusals.clear()
+    outage.wait(lambda: outage.refusals)
+    assert "knows of later writes" in outage.refusals[older.id]
+
+
+@pytest.mark.parametrize("outage", [0], indirect=True)
+def test_a_node_stores_its_last_sightings_when_it_stops(outage):
+    behind, older = outage.behind, outage.older
+    outage.pass_time(KNOWN_AFTER_S)
+    outage.write(0.4)
+    outage.stop(behind)
+    seen = behind.driver.peers[older.id].flushed_number
+    behind.start()
+    assert behind.node._witness.testimony().sightings[older.id].flushed_number == seen
+
+
+@pytest.mark.parametrize("outage", [0], indirect=True)
+def test_archives_of_a_stopped_cluster_start_without_a_wait(outage):
+    outage.write(2)
+    for process in outage.nodes.values():
+        outage.stop(process)
+    archives = {process: process.files.clone() for process in outage.nodes.values()}
+    for process in outage.nodes.values():
+        process.start()
+    outage.write(6)
+    outage.crash_all()
+    outage.new_producers()
+    for process, archive in archives.items():
+        outage.put_back(process, archive)
+        process.start()
+    assert outage.wait(lambda: all(process.serving for process in archives)) < QUICK_S
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("outage", [0], indirect=True)
+def test_snapshots_of_different_moments_start_when_they_are_accepted(outage, restarts):
+    outage.write(2)
+    first = [dict(producer.history.acknowledged) for producer in outage.producers()]
+    snapshots = {}
+    for process in outage.nodes.values():
+        snapshots[process] = process.files.clone()
+        if restarts:
+            process.crash()
+            process.start()
+        outage.write(4)
+    outage.crash_all()
+    outage.new_producers()
+    for process, snapshot in snapshots.items():
+        outage.put_back(process, snapshot)
+        process.start()
+    outage.pass_time(2)
+    assert sorted(outage.refusals) == [1, 2]
+    for node, refusal in outage.refusals.items():
+        assert f"create the empty file data/{ACCEPT_FILE}" in refusal
+        write_durably(outage.nodes[node].files, f"data/{ACCEPT_FILE}", b"")
+        outage.nodes[node].start()
+    outage.wait(lambda: not outage.why_not_settled() and all(producer.batches for producer in outage.producers()))
+    present = {value for producer in outage.producers() for value in outage._read(producer)}
+    assert present >= {value for offsets in first for value in offsets.values()}
+
+    assert not any(process.files.exists(f"data/{ACCEPT_FILE}") for process in snapshots)
+    outage.crash_all()
+    for process in snapshots:
+        process.start()
+    assert outage.wait(lambda: all(process.serving for process in snapshots)) < QUICK_S
+
+
+@pytest.mark.parametrize("outage", [0], indirect=True)
+def test_a_peer_of_an_earlier_release_ends_the_wait(outage, monkeypatch):
+    def serve_as_before(witness):
+        witness._base.links.serve(METHOD_REMEMBERED, witness._serve_remembered, open_to_joiners=True)
+
+    outage.crash_all()
+    outage.older.start()
+    monkeypatch.setattr(Witness, "serve", serve_as_before)
+    outage.behind.start()
+    assert outage.wait(lambda: outage.older.up) < 1
 
 
 @pytest.mark.parametrize("outage", [9, 19, *range(examples(4))], indirect=True)
 def test_acknowledged_records_are_saved_and_reported(outage):
+    """The only node that knows better returns too late. Each record must be in its partition, or in the files that this node saves."""
     random, complete, behind, older = outage.random, outage.complete, outage.behind, outage.older
     outage.write(2)
     behind.crash()
@@ -100,8 +250,7 @@ def test_acknowledged_records_are_saved_and_reported(outage):
     acknowledged = [producer.history.acknowledged for producer in outage.producers()]
     outage.new_producers()
 
-    older.replace_disk()
-    older.files.names, older.files._durable_names = copy.names, copy._durable_names
+    outage.put_back(older, copy)
     behind.start()
     older.start()
     outage.wait(lambda: behind.serving and older.serving)

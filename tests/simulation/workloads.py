@@ -37,6 +37,7 @@ from tests.simulation.pipelining.workload import Pipelining
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.streams import Streaming
 from tests.simulation.whole.cluster import WholeCluster
+from tests.simulation.whole.older_disks import OlderDisks
 from tests.simulation.wide.workload import Wide
 from tests.simulation.workload import Replication
 from tests.support.strict import strict_coordinators
@@ -60,6 +61,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "cleaning": partial(Cluster, clients=KeyValues),
     "markers": partial(Cluster, clients=PassingProducers),
     "cluster": WholeCluster,
+    "older_disks": OlderDisks,
     "pipelining": Pipelining,
     "wide": Wide,
     "queues": QueueCluster,

@@ -21,7 +21,7 @@ KINDS = {
     "format": r"/format(\.copy)?$",
     "node.json": r"/node\.json(\.copy)?$",
     "incarnation": r"/incarnation(\.copy)?$",
-    "others": r"/(raft_\d+|scrubbing\.json|committed|lock|journal_mark)$",
+    "others": r"/(raft_\d+|scrubbing\.json|committed|peers|lock|journal_mark)$",
 }
 """All files of a data directory that the node reads, as expressions for their paths."""
 Earlier = dict[str, tuple[int, bytes]]

@@ -25,6 +25,8 @@ ROOT = Path(__file__).parents[2]
 LOOPBACK = "127.0.0.1"
 ATTEMPT_S = 5
 """Then the next node is asked, because this one may be paused."""
+PEER_WAIT = "CHRONIK_CLUSTER_RAFT_PEER_WAIT_MS"
+"""Short by default, because many tests stop all nodes and start only some. Earlier releases do not know it."""
 NODES: WeakSet[NodeProcess] = WeakSet()
 """All nodes of this process, for `tests.support.shared_clusters`."""
 
@@ -96,6 +98,7 @@ class NodeProcess:
             "CHRONIK_ADVERTISED_HOST": self.host,
             **({"CHRONIK_TEST_FAULTS": str(self.fault_file)} if self.fault_file.exists() else {}),
             **({"CHRONIK_CLUSTER_ENABLED": "true", "CHRONIK_SEED_NODES": self.seeds} if self.seeds else {}),
+            **({PEER_WAIT: "1000"} if self.seeds and self.program == chronik.program() else {}),
             **self.environment,
         }
 

@@ -39,7 +39,7 @@ class Follower(msgspec.Struct, frozen=True):
 class NodeReport(msgspec.Struct, frozen=True):
     """What a node reports about itself. Only from the leader of `__meta`: `followers`, and `task_notes`, what running tasks are doing.
 
-    `incarnation`, `flushed_number`: its process and the last flush of its journal, see `node.older_copy`.
+    `incarnation`, `flushed_number`: its process and the last flush of its journal, see `node.witness`.
     """
 
     version: str

@@ -77,7 +77,7 @@ class NodeBase:
         self.store = WalStore.open(self.files, self.directory, settings, newest_timestamp, self.wall_time_ms)
         self.store.access.now_ms = self.clock.now_ms
         self.quarantine = beside_segments(self.files, self.directory, "quarantine")
-        self.incarnation = self._next_incarnation()
+        self.incarnation = self._last_incarnation() + 1  # stored by `begin_incarnation`
         self.disk = environment.open_disk()
         self.portion = environment.portion
         start = environment.start_helper
@@ -126,25 +126,28 @@ class NodeBase:
             job.run()
             job.complete()
 
-    def _next_incarnation(self) -> int:
-        """Increment the number of starts, which is stored in separate files. It never decreases, or the cluster would take this process for an old
-        one."""
+    def _last_incarnation(self) -> int:
+        """Read the number of starts, which is stored in separate files. It never decreases, or the cluster would take this process for an old one."""
         found, problem = read_twofold(self.files, f"{self.directory}/{INCARNATION_FILE}", _decode_incarnation)
         if problem and not found:
             raise DataDirectoryError(f"{problem}; restore it, or remove this node from the cluster and start it with an empty data directory")
-        return self._save_incarnation(max(found, default=0) + 1)
+        return max(found, default=0)
 
-    def _save_incarnation(self, incarnation: int) -> int:
+    def begin_incarnation(self, incarnation: int) -> None:
+        """Store the number of this start. Call it before the node writes to a log or sends the number to another node. Blocks.
+
+        A start that ends before leaves no trace, so an older copy of the directory does not pass for a newer one at its next start.
+        """
         path, number = f"{self.directory}/{INCARNATION_FILE}", str(incarnation).encode()
         write_durably(self.files, copy_of(path), number + b" %08x\n" % crc32c(number))
         write_durably(self.files, path, number)  # without a checksum, so that earlier versions can read it
-        return incarnation
+        self.incarnation = incarnation
+        self.links.set_incarnation(incarnation)
 
     def continue_incarnations(self, generation: int) -> None:
         """Put the data directory's generation into the upper 32 bits, so that a replaced directory does not repeat the lost one's incarnations."""
         if self.incarnation >> 32 < generation:
-            self.incarnation = self._save_incarnation((generation << 32) + (self.incarnation & 0xFFFFFFFF))
-            self.links.set_incarnation(self.incarnation)
+            self.begin_incarnation((generation << 32) + (self.incarnation & 0xFFFFFFFF))
 
 
 def _decode_incarnation(data: bytes) -> int:

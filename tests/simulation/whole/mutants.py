@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from broker.node import witness
+from broker.node.testimony import Members
 from broker.replicas import group_views
 from broker.replicas.table import Replicas
 from raft.group import RaftGroup
@@ -25,6 +27,23 @@ def _dead_replica_counts_as_caught_up() -> list[Patch]:
     return [(RaftGroup, "answers", lambda group, replica: True), (group_views, "alive_nodes", lambda driver: frozenset(range(1, 10)))]
 
 
+def _absent_nodes_are_not_awaited() -> list[Patch]:
+    return [(Members, "absent", lambda members, own, heard: set())]
+
+
+def _sightings_are_not_stored() -> list[Patch]:
+    return [(witness.PeersFile, "load", lambda file: witness.StoredPeers())]
+
+
+def _silence_counts_as_the_end() -> list[Patch]:
+    return [(witness, "_saw_end", lambda context, peer: True)]
+
+
+OLDER_DISK_MUTANTS = {
+    "older copies: absent nodes are not awaited": Mutant(_absent_nodes_are_not_awaited, "LostWrite", seed=3, options={"nodes": 3}),
+    "older copies: a restarted node forgets its peers": Mutant(_sightings_are_not_stored, "LostWrite", seed=3, options={"nodes": 3}),
+    "older copies: a node that was away claims to have seen the end": Mutant(_silence_counts_as_the_end, options={"nodes": 3}),
+}
 NODE_MUTANTS = {
     "moves: replicas are made from metadata that may be old": Mutant(
         _replicas_from_old_metadata, "replicas too many|LostWrite|FlushedSurvives|Quorum", seed=3

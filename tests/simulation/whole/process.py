@@ -87,7 +87,7 @@ def config_of(node: int, seeds: tuple[int, ...], compacted: bool, budget_bytes: 
         advertised_raft_address=address_of(node),
         cluster_enabled=True,
         seeds=tuple(Seed(seed, address_of(seed)) for seed in seeds),
-        raft=RaftConfig(snapshot_log_size_threshold=20, log_compaction_threshold=5),
+        raft=RaftConfig(snapshot_log_size_threshold=20, log_compaction_threshold=5, peer_wait_ms=2_000),
         kafka=SETTINGS | (COMPACTED if compacted else {}) | {"queued.max.request.bytes": str(budget_bytes)},
     )
 

@@ -8,19 +8,44 @@ import pytest
 from msgspec.structs import replace
 
 from broker.metadata.operations.operations import RegisterBroker
-from broker.node.older_copy import Remembered
+from broker.node import testimony
+from broker.node.testimony import Members, Recovered, Sighting
+from broker.node.witness import PeersFile, StoredPeers
 from chronik._kafka.errors import ErrorCode
 from tests.support.examples import examples
 from tests.unit.metadata.clusters import cluster
 from tests.unit.wal.helpers import add, checkpoint, flush, new_store, open_store, write
+from wal.filesystem import read_file, write_durably
 
 
 @pytest.mark.parametrize(
     ("incarnation", "flushed_number", "damaged", "missing"),
-    [(6, 100, False, ""), (5, 200, False, "a later start"), (6, 99, False, "later writes"), (6, 99, True, ""), (7, 99, False, "")],
+    [(5, 100, False, ""), (4, 200, False, "a later start"), (5, 99, False, "later writes"), (5, 99, True, ""), (6, 99, False, "")],
 )
 def test_what_a_directory_lacks(incarnation: int, flushed_number: int, damaged: bool, missing: str) -> None:
-    assert Remembered(5, 100).missing_in(incarnation, flushed_number, damaged) == missing
+    recovered = Recovered("disk", incarnation, flushed_number, damaged)
+    assert recovered.lacks(Sighting("disk", 5, 100)) == missing
+    assert not recovered.lacks(Sighting("replaced disk", 5, 100))
+
+
+def test_the_wait_is_limited_only_when_the_cluster_can_work_without_the_absent_nodes() -> None:
+    members = Members(all={1, 2, 3, 4, 5, 6}, voters={1, 2, 3, 4, 5})
+    starting = {node: testimony.Testimony(node, "cluster") for node in (2, 6)}
+    assert members.absent(1, starting) == {3, 4, 5} and not members.can_work(1, starting)
+    assert members.can_work(1, starting | {3: testimony.Testimony(3, "cluster")})
+    assert members.can_work(1, {7: testimony.Testimony(7, "cluster", takes_part=True)})
+
+
+def test_a_damaged_file_of_peers_knows_nothing() -> None:
+    fs, _, _ = new_store()
+    file = PeersFile(fs, "/d")
+    file.content = StoredPeers({2: Sighting("disk", 5, 100)}, {2: "node2:9093"})
+    file.run()
+    assert file.load() == file.content
+    whole = read_file(fs, file.path)
+    for damaged in (b"", whole[:-1], whole.replace(b"100", b"900")):
+        write_durably(fs, file.path, damaged)
+        assert file.load() == StoredPeers()
 
 
 def test_a_second_start_with_the_same_number_and_addresses_is_refused() -> None:
@@ -40,9 +65,9 @@ def test_power_cuts_and_a_lost_checkpoint_do_not_make_a_directory_older(seed: in
         checkpoint(store)
     add(log)
     flush(store)
-    remembered = Remembered(5, store.flushed_number)
+    seen = Sighting("disk", 5, store.flushed_number)
     if seed % 2:
         fs.remove("/d/" + max(name for name in fs.list("/d") if name.startswith("checkpoint")))
         fs.sync_directory("/d")
     fs.crash(random)
-    assert not remembered.missing_in(6, open_store(fs).flushed_number, damaged=False)
+    assert not Recovered("disk", 5, open_store(fs).flushed_number).lacks(seen)
