@@ -19,7 +19,6 @@ x-environment: &environment
   CHRONIK_DATA_DIR: /var/lib/chronik/data
   CHRONIK_KAFKA_SETUP: "true"
   KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: PLAINTEXT:PLAINTEXT,CONTAINERS:PLAINTEXT
-  CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR: "3"
   CHRONIK_SCHEMA_REGISTRY_PORT: "8081"
   CHRONIKCTL_BOOTSTRAP_SERVERS: 127.0.0.1:19092  # the first listener names addresses of the host
   CHRONIK_ADMIN_TOKEN: ${CHRONIK_ADMIN_TOKEN:-}  # if set, `chronik --token` can change nodes from anywhere

@@ -190,14 +190,7 @@ def _is_free(host: str, port: int) -> bool:
 def write_config(plan: NodePlan, plans: Sequence[NodePlan], kafka_settings: Mapping[str, str]) -> None:
     """Write the node's chronik.toml. It is complete: a user can start the node with it alone."""
     brokers = len(plans) * plan.workers
-    replicas = str(min(3, brokers))
-    kafka = {
-        "default.replication.factor": replicas,
-        "offsets.topic.replication.factor": replicas,
-        "transaction.state.log.replication.factor": replicas,
-        "transaction.state.log.min.isr": "2" if brokers > 1 else "1",
-        **kafka_settings,
-    }
+    kafka = dict(kafka_settings)
     budget_bytes = shared_budget_bytes(memory_bytes(), brokers)
     has_small_budget = plan.workers > 1 or _is_low_memory_mode()  # a supervisor gives its workers small budgets, too
     if budget_bytes < memory_budget_bytes() and not has_small_budget:

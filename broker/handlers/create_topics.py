@@ -11,7 +11,6 @@ from typing import Any
 
 from broker.metadata.operations.controller import TopicResult
 from broker.metadata.operations.operations import NewTopic
-from broker.metadata.planning.default_replicas import safe_replicas
 from broker.network.request import Request
 from broker.serving.api import Api, Split
 from broker.serving.authorization import DENIED
@@ -38,8 +37,7 @@ async def handle(services: Services, request: Request, body: CreateTopicsRequest
     results = {name: _check(topic, name in repeated) for name, topic in asked.items()}
     good = [name for name, result in results.items() if result is None]
     if good:
-        replicas = _safe_replicas(services) if body.wants_safe_replicas else -1
-        topics = [_new_topic(asked[name], replicas) for name in good]
+        topics = [_new_topic(asked[name]) for name in good]
         default = int_setting(services.broker.settings, "num.partitions")
         answers = await services.throttling.change_topics(
             request,
@@ -77,18 +75,11 @@ def _check(topic: CreatableTopic, repeated: bool) -> TopicResult | None:
     return None
 
 
-def _safe_replicas(services: Services) -> int:
-    broker = services.broker
-    default = int_setting(broker.settings, "default.replication.factor")
-    return safe_replicas(broker.image, default, broker.coordination.internal_topics.awaited_nodes())
-
-
-def _new_topic(topic: CreatableTopic, default_replicas: int = -1) -> NewTopic:
-    has_default = topic.replication_factor == -1 and not topic.assignments
+def _new_topic(topic: CreatableTopic) -> NewTopic:
     return NewTopic(
         topic.name,
         topic.num_partitions,
-        default_replicas if has_default else topic.replication_factor,
+        topic.replication_factor,
         {assignment.partition_index: tuple(assignment.broker_ids) for assignment in topic.assignments},
         {config.name: config.value for config in topic.configs},
     )

@@ -39,11 +39,13 @@ RETIRED_NAMES_KEPT = 1_000
 _FIELDS = tuple(field.name for field in fields(MetadataImage) if field.name != "version")
 
 
-def partition_images(topic_id: bytes, first: int, specs: tuple[r.PartitionSpec, ...]) -> tuple[PartitionImage, ...]:
+def partition_images(record: r.TopicCreated | r.PartitionsAdded, first: int) -> tuple[PartitionImage, ...]:
     """Return the partitions `first`, `first` + 1, … of a topic."""
+    topic_id = record.topic_id
+    following = set(record.following)
     return tuple(
-        PartitionImage(number, group_id(topic_id, number), spec.replicas, spec.first_voters or spec.replicas)
-        for number, spec in enumerate(specs, first)
+        PartitionImage(number, group_id(topic_id, number), spec.replicas, spec.first_voters or spec.replicas, follows_default=number in following)
+        for number, spec in enumerate(record.partitions, first)
     )
 
 
@@ -81,7 +83,7 @@ def task_record(task: TaskImage) -> r.TaskStarted:
 
 
 def topic_image(record: r.TopicCreated) -> TopicImage:
-    partitions = partition_images(record.topic_id, 0, record.partitions)
+    partitions = partition_images(record, 0)
     return TopicImage(record.name, record.topic_id, partitions, dict(record.configs), record.name in INTERNAL_TOPICS, first_epoch=record.first_epoch)
 
 
@@ -131,6 +133,9 @@ class ImageBuilder:
         check(same, f"a second cluster id: {record.cluster_id}, has {known}")
         self._state["cluster_id"] = record.cluster_id
 
+    def _forming_changed(self, record: r.FormingChanged) -> None:
+        self._state["is_forming"] = record.is_forming
+
     def _broker_registered(self, record: r.BrokerRegistered) -> None:
         self._writable("brokers")[record.node_id] = BrokerImage(
             record.node_id,
@@ -165,7 +170,7 @@ class ImageBuilder:
 
     def _partitions_added(self, record: r.PartitionsAdded) -> None:
         topic = self._topic(record.topic_id, record)
-        added = partition_images(topic.topic_id, len(topic.partitions), record.partitions)
+        added = partition_images(record, len(topic.partitions))
         self._put_topic(replace(topic, partitions=topic.partitions + added))
 
     def _topic_deleted(self, record: r.TopicDeleted) -> None:
@@ -277,7 +282,12 @@ class ImageBuilder:
     def _replicas_assigned(self, record: r.ReplicasAssigned) -> None:
         self._change_partition(record, lambda known: replace(known, replicas=record.replicas, original=record.original, leaving=record.leaving))
 
-    def _change_partition(self, record: r.ReplicasAssigned | r.ReassignmentSettled, change: Callable[[PartitionImage], PartitionImage]) -> None:
+    def _replicas_chosen(self, record: r.ReplicasChosen) -> None:
+        self._change_partition(record, lambda known: replace(known, follows_default=False))
+
+    def _change_partition(
+        self, record: r.ReplicasAssigned | r.ReplicasChosen | r.ReassignmentSettled, change: Callable[[PartitionImage], PartitionImage]
+    ) -> None:
         topic = self._topic(record.topic_id, record)
         check(0 <= record.partition < len(topic.partitions), f"record of __meta for a partition that does not exist: {record}")
         partitions = list(topic.partitions)
@@ -416,6 +426,7 @@ def _changed(configs: Mapping[str, str], key: str, value: str | None) -> dict[st
 
 _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.ClusterCreated: ImageBuilder._cluster_created,
+    r.FormingChanged: ImageBuilder._forming_changed,
     r.BrokerRegistered: ImageBuilder._broker_registered,
     r.BrokerUnregistered: ImageBuilder._broker_unregistered,
     r.TopicCreated: ImageBuilder._topic_created,
@@ -430,6 +441,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.ConfigChanged: ImageBuilder._config_changed,
     r.ProducerIdBlock: ImageBuilder._producer_id_block,
     r.ReplicasAssigned: ImageBuilder._replicas_assigned,
+    r.ReplicasChosen: ImageBuilder._replicas_chosen,
     r.ReassignmentSettled: ImageBuilder._reassignment_settled,
     r.ReplicaRemoval: ImageBuilder._replica_removal,
     r.ReplicaRemoved: ImageBuilder._replica_removed,
@@ -451,7 +463,8 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
 
 def _topic_records(topic: TopicImage) -> Iterator[r.Record]:
     specs = tuple(r.PartitionSpec(p.replicas, () if p.first_voters == p.replicas else p.first_voters) for p in topic.partitions)
-    yield r.TopicCreated(topic.name, topic.topic_id, specs, dict(topic.configs), topic.first_epoch)
+    following = tuple(p.partition for p in topic.partitions if p.follows_default)
+    yield r.TopicCreated(topic.name, topic.topic_id, specs, dict(topic.configs), topic.first_epoch, following)
     for name, renamed_ms in topic.former_names.items():
         yield r.TopicRenamed(topic.topic_id, topic.name, name, renamed_ms, topic.replaced)
     if topic.origin is not None:
@@ -465,6 +478,8 @@ def image_records(image: MetadataImage) -> Iterator[r.Record]:
     """Return the records that rebuild `image`, except for its version. Snapshots consist of them."""
     if image.cluster_id:
         yield r.ClusterCreated(image.cluster_id)
+    if image.is_forming:
+        yield r.FormingChanged(True)
     for broker in image.brokers.values():
         yield broker_record(broker)
     for node_id, generation in image.generations.items():

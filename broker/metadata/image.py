@@ -48,6 +48,7 @@ class PartitionImage:
     first_voters: tuple[int, ...]  # replica ids with which the group is created
     original: tuple[int, ...] = ()  # the replicas before the current reassignment, () if there is none
     leaving: tuple[int, ...] = ()  # brokers that must delete their replica after the reassignment
+    follows_default: bool = False  # nobody has named its replicas or their number (`planning.default_replicas`)
 
     @property
     def adding(self) -> tuple[int, ...]:
@@ -163,6 +164,7 @@ class MetadataImage:
     tokens: Mapping[str, DelegationToken] = field(default_factory=dict, repr=False)  # by id; some may have expired
     mirrors: Mapping[str, Mirror] = field(default_factory=dict, repr=False)
     prefixes: Mapping[str, PrefixClaimed] = field(default_factory=dict, repr=False)  # by remote.url
+    is_forming: bool = False  # the cluster is new, and its metadata has never had its voters
 
     def published(self) -> dict[int, Mapping[str, str]]:
         """Return the settings that the brokers have published, by broker id."""

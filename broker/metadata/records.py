@@ -33,6 +33,12 @@ class ClusterCreated(RecordBase, frozen=True, omit_defaults=True):
     cluster_id: str
 
 
+class FormingChanged(RecordBase, frozen=True, omit_defaults=True):
+    """A new cluster of several seeds is forming until its metadata has its voters. Meanwhile no node is ready."""
+
+    is_forming: bool
+
+
 class AdvertisedListener(msgspec.Struct, frozen=True, omit_defaults=True):
     """`host` "": the default. `own_users`: it admits users that the cluster does not store, by certificate, token or `sasl.jaas.config`."""
 
@@ -72,18 +78,23 @@ class PartitionSpec(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
 
 
 class TopicCreated(RecordBase, frozen=True, omit_defaults=True):
-    """`first_epoch`, also of TopicRestored: the lowest leader epoch of its partitions from now on."""
+    """`first_epoch`, also of TopicRestored: the lowest leader epoch of its partitions from now on.
+
+    `following`, also of PartitionsAdded: the numbers of the partitions that follow the default number of replicas (`planning.default_replicas`).
+    """
 
     name: str
     topic_id: bytes
     partitions: tuple[PartitionSpec, ...]
     configs: dict[str, str] = {}
     first_epoch: int = 0
+    following: tuple[int, ...] = ()
 
 
 class PartitionsAdded(RecordBase, frozen=True, omit_defaults=True):
     topic_id: bytes
     partitions: tuple[PartitionSpec, ...]
+    following: tuple[int, ...] = ()
 
 
 class TopicDeleted(RecordBase, frozen=True, omit_defaults=True):
@@ -173,6 +184,13 @@ class ReplicasAssigned(RecordBase, frozen=True, omit_defaults=True):
     replicas: tuple[int, ...]
     original: tuple[int, ...] = ()
     leaving: tuple[int, ...] = ()
+
+
+class ReplicasChosen(RecordBase, frozen=True, omit_defaults=True):
+    """An operator has named the replicas of a partition, so it no longer follows the default."""
+
+    topic_id: bytes
+    partition: int
 
 
 class ReassignmentSettled(RecordBase, frozen=True, omit_defaults=True):
@@ -372,6 +390,7 @@ class OperationApplied(RecordBase, frozen=True, omit_defaults=True):
 
 Record = (
     ClusterCreated
+    | FormingChanged
     | BrokerRegistered
     | BrokerUnregistered
     | TopicCreated
@@ -386,6 +405,7 @@ Record = (
     | ConfigChanged
     | ProducerIdBlock
     | ReplicasAssigned
+    | ReplicasChosen
     | ReassignmentSettled
     | ReplicaRemoval
     | ReplicaRemoved

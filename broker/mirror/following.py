@@ -9,6 +9,7 @@ from broker.metadata.mirrors import LOCAL_SETTINGS, Mirror, selects
 from broker.metadata.operations.controller import INTERNAL_TIMEOUT_MS
 from broker.metadata.operations.mirrors import FollowAcls, FollowTopics, check_copied_acls, moved_acls, stored_acls
 from broker.metadata.operations.topics import NewTopic
+from broker.metadata.planning.default_replicas import configured_factor, factor_of_copy
 from broker.mirror.connection import SourceError, check_code
 from broker.mirror.context import MirrorContext
 from broker.mirror.copy import is_another_topic
@@ -31,6 +32,11 @@ class TopicPlan(NamedTuple):
     replicas: int
     settings: dict[str, str]
     differences: list[str]
+    has_default_factor: bool = False
+
+    def definition(self, topic_id: bytes) -> NewTopic:
+        factor = -1 if self.has_default_factor else self.replicas
+        return NewTopic(self.name, self.partitions, factor, configs={**self.settings}, topic_id=topic_id)
 
     def is_met_by(self, topic: TopicImage | None) -> bool:
         if topic is None or len(topic.partitions) < self.partitions:
@@ -78,7 +84,9 @@ def _plan_topic(context: MirrorContext, mirror: Mirror, topic: MetadataResponseT
     if not topic.partitions:
         raise SourceError("the source lists no partitions for it")
     source_replicas = min(len(one.replica_nodes) for one in topic.partitions)  # one that is being moved has more
-    replicas = mirror.replicas or max(1, min(source_replicas, len(image.brokers)))
+    replicas, has_default_factor = factor_of_copy(image, configured_factor(context.settings), source_replicas)
+    if mirror.replicas:
+        replicas, has_default_factor = mirror.replicas, False
     if (local := image.topics.get(name)) is not None:
         if local.origin is None or local.origin.mirror != mirror.name:
             raise SourceError("this cluster has another topic of that name; delete it, or leave it out with --topics")
@@ -91,17 +99,13 @@ def _plan_topic(context: MirrorContext, mirror: Mirror, topic: MetadataResponseT
     if replicas % 2 == 0:
         needed = replicas // 2 + 1
         differences.append(f"{needed} of its {replicas} replicas must be running, because Raft needs a majority; use --replicas {replicas + 1}")
-    return TopicPlan(name, source_id, len(topic.partitions), replicas, settings, differences)
+    return TopicPlan(name, source_id, len(topic.partitions), replicas, settings, differences, has_default_factor)
 
 
 async def follow_topics(context: MirrorContext, mirror: Mirror, plan: Plan) -> dict[str, str]:
     """Carry out the plan. Returns why topics are not copied, by name. Raises KafkaError."""
     refused = dict(plan.refused)
-    changes = [
-        (NewTopic(one.name, one.partitions, one.replicas, configs={**one.settings}, topic_id=context.new_id()), one.source_id)
-        for one in plan.topics
-        if not one.is_met_by(context.image().topics.get(one.name))
-    ]
+    changes = [(one.definition(context.new_id()), one.source_id) for one in plan.topics if not one.is_met_by(context.image().topics.get(one.name))]
     for start in range(0, len(changes), TOPICS_PER_REQUEST):
         result = await context.controller.submit(FollowTopics(mirror.name, tuple(changes[start : start + TOPICS_PER_REQUEST])), INTERNAL_TIMEOUT_MS)
         refused.update((item.name, item.message or "") for item in result.items if item.error)

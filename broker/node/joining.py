@@ -27,12 +27,12 @@ from broker.metadata.joining.joiner import (
 )
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.operations.controller import METHOD_SUBMIT
-from broker.metadata.operations.operations import REFUSALS, RegisterBroker, registration_error, removed_broker_text
+from broker.metadata.operations.operations import REFUSALS, EndForming, RegisterBroker, registration_error, removed_broker_text
 from broker.metadata.planning.reconciler import meta_lacks_voters
 from broker.metadata.planning.redundancy import SAFE_REPLICAS
 from broker.metadata.replication.group import why_unusable
 from broker.metadata.replication.membership import own_replica
-from broker.node.health.voters import seeds_not_joined
+from broker.node.health.voters import committed_voters, count_seeds, seeds_not_joined, why_forming
 from broker.node.parts.base import NodeBase
 from broker.node.parts.member import Member
 from broker.node.parts.progress import Progress
@@ -53,6 +53,7 @@ logger = logging.getLogger("chronik_cluster")
 REGISTER_TIMEOUT_MS = 3_000
 RETRY_S = 0.02
 VOTES_WAIT_MS = 5_000
+FORMING_REPORT_MS = 30_000
 READ_AGAIN_S = 0.5
 META_CHECK_S = 1.0
 ASK_SEEDS_S, SEEDS_ANSWER_S = 1.0, 0.2
@@ -60,7 +61,7 @@ REPORT_AFTER_S, REPORT_INTERVAL_S = 1.0, 0.5
 
 
 class Joining:
-    """Use: `serve_peers` and `find`, then `create_meta`, then (with the member made) `register` and `wait_for_votes`."""
+    """Use: `serve_peers` and `find`, then `create_meta`, then (with the member made) `register`, `wait_until_formed` and `wait_for_votes`."""
 
     def __init__(self, base: NodeBase, progress: Progress, lost: LostEntries) -> None:
         self._base = base
@@ -282,10 +283,29 @@ class Joining:
         finally:
             asking.cancel()
 
-    async def wait_for_votes(self, member: Member) -> None:
-        """At its first start, wait until `__meta` has its voters, so that a new cluster whose nodes are ready survives the loss of one.
+    async def wait_until_formed(self, member: Member) -> None:
+        """In a new cluster, wait until `__meta` survives the loss of a node. Its leader decides that for all nodes.
 
-        The wait is limited, because a seed may be down, or may be started only when this node is ready. Health then says what is missing.
+        No order of starts can block this wait, because all seeds were running when the cluster was created.
+        """
+        base, group = self._base, member.meta_group
+        report_ms = base.clock.now_ms() + VOTES_WAIT_MS
+        while base.image().is_forming:
+            why = why_forming(base.image(), self._joiner.seeds, committed_voters(group.core))
+            is_changing = bool(group.core.membership.voters_outgoing) or group.changing_membership
+            if not why and not is_changing and group.serving:
+                with suppress(KafkaError):  # the next round tries again
+                    await base.controller.submit(EndForming(), REGISTER_TIMEOUT_MS)
+            self._progress.reasons = (why or "the leader of the metadata has not confirmed its voters yet",)
+            if base.clock.now_ms() >= report_ms:
+                report_ms += FORMING_REPORT_MS
+                logger.warning("%s", *self._progress.reasons)
+            await self._pause(RETRY_S)
+
+    async def wait_for_votes(self, member: Member) -> None:
+        """At its first start, wait until `__meta` has its voters, so that a cluster that has grown to three nodes survives the loss of one.
+
+        The wait is limited, because the next node may be started only when this one is ready. Health then says what is missing.
         """
         clock, group = self._base.clock, member.meta_group
         end_ms = clock.now_ms() + VOTES_WAIT_MS
@@ -304,7 +324,8 @@ class Joining:
         base = self._base
         try:
             if not base.image().cluster_id and member.meta_group.serving:
-                await base.controller.create_cluster(member.identity.cluster_id, FEATURE_LEVEL)
+                has_other_seeds = count_seeds(self._joiner.seeds) > 1
+                await base.controller.create_cluster(member.identity.cluster_id, FEATURE_LEVEL, is_forming=has_other_seeds)
             if base.image().cluster_id:
                 await base.controller.register_broker(registration, REGISTER_TIMEOUT_MS)
                 return True

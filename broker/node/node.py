@@ -26,11 +26,11 @@ from broker.node.administration.deleted_topics import DeletedTopics
 from broker.node.administration.diagnostics import Diagnostics
 from broker.node.administration.first_topics import FirstTopics
 from broker.node.administration.gateway_host import GatewayHost
-from broker.node.administration.internal_replicas import InternalReplicas
 from broker.node.administration.kafka_requests import Administration
 from broker.node.administration.movement import Movement
 from broker.node.administration.operations import Operations
 from broker.node.administration.quorum import Quorum
+from broker.node.administration.replica_growth import ReplicaGrowth
 from broker.node.administration.room import Room
 from broker.node.administration.spreading import Spreading
 from broker.node.administration.task_runner import TaskRunner
@@ -193,6 +193,7 @@ class Node:
         await joining.register(member)
         await member.clocks.read()  # before this node takes its own clock for right
         member.serve()
+        await joining.wait_until_formed(member)
         runner = TaskRunner(base, progress, member, self._task_notes, self.restart.set)
         runner.watch = self.health.restart_watch
         replacement = Replacement(base, member.driver, self.health.disk)
@@ -200,7 +201,8 @@ class Node:
         self._movement.loads = Loads(member.replicas.by_id)
         self._spreading = Spreading(base, self.health, self._movement)
         first_topics = FirstTopics(base)
-        jobs = (runner.run, replacement.run, first_topics.run, DeletedTopics(base, self.health).run, InternalReplicas(base, self.health).run)
+        growth = ReplicaGrowth(base, self.health, self._room)
+        jobs = (runner.run, replacement.run, first_topics.run, DeletedTopics(base, self.health).run, growth.run)
         await first_topics.create()  # before the first client can ask for them
         guards = (lost.run, CommitMarks(base.store, marks, base.disk).run) if base.config.cluster_enabled else ()
         self._tasks = Housekeeping(base.clock, (), base.failure.fail, (*jobs, *guards), starved=base.is_starved)

@@ -9,6 +9,7 @@ from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
 from broker.metadata.advertised import ClientHosts, seen_through
 from broker.metadata.image import BrokerImage, TopicImage
+from broker.metadata.planning.default_replicas import default_factor
 from broker.network.dispatcher import Dispatcher
 from broker.network.phases import Sampler
 from broker.network.request import Request
@@ -110,7 +111,8 @@ class Services:
 
     def settings(self) -> SettingsView:
         """Settings of topics and of this broker, for DescribeConfigs and CreateTopics."""
-        return SettingsView(self.broker.static_settings, self.broker.image.broker_configs, self.broker.node_id)
+        image = self.broker.image
+        return SettingsView(self.broker.static_settings, image.broker_configs, self.broker.node_id, default_factor(image, None))
 
     def not_here(self, key: TopicKey, partition: int) -> tuple[ErrorCode, LeaderHint | None]:
         """Error for a partition without a replica on this node: unknown, or led by another node (with the leader, if known)."""

@@ -16,6 +16,7 @@ from broker.settings import (
     topic_default,
     unknown_setting,
 )
+from broker.settings.broker import DEFAULT_FACTOR
 from broker.settings.inherited import INHERITED, is_configured
 from broker.settings.kept import stored_value
 
@@ -62,11 +63,15 @@ class DescribedSetting(NamedTuple):
 
 
 class SettingsView(NamedTuple):
-    """Static settings of a broker and dynamic ones from `__meta` (by broker id, -1 = all brokers)."""
+    """Static settings of a broker and dynamic ones from `__meta` (by broker id, -1 = all brokers).
+
+    `default_factor` is shown for an unset `default.replication.factor`, because tools read it and name it for their own topics.
+    """
 
     settings: StaticSettings
     dynamic: Mapping[int, Mapping[str, str]]
     node_id: int
+    default_factor: int = 1
 
     def topic(self, overrides: Mapping[str, str], names: Iterable[str] | None = None) -> list[DescribedSetting]:
         """Settings of a topic with `overrides`: all, or those in `names` that exist."""
@@ -122,7 +127,8 @@ class SettingsView(NamedTuple):
         elif name in self.dynamic.get(INHERITED, {}) and not is_configured(name, self.settings.configured):
             origins.append(Origin(name, self.dynamic[INHERITED][name], ConfigSource.STATIC_BROKER))
         if name in BROKER_SETTINGS:
-            origins.append(Origin(name, format_value(definition.default_value), ConfigSource.DEFAULT))
+            default = self.default_factor if name == DEFAULT_FACTOR else definition.default_value
+            origins.append(Origin(name, format_value(default), ConfigSource.DEFAULT))
         return origins
 
 

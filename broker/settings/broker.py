@@ -100,11 +100,20 @@ _NETWORK = (
     ),
 )
 
+DEFAULT_FACTOR = "default.replication.factor"
+
 _TOPICS = (
     _static("auto.create.topics.enable", _T.BOOLEAN, "true", "Create unknown topics when clients request their metadata.", acts=True),
     _static("delete.topic.enable", _T.BOOLEAN, "true", "Allow deletion of topics.", acts=True),
     _static("num.partitions", _T.INT, "1", "Default number of partitions of a topic.", _POSITIVE, acts=True),
-    _static("default.replication.factor", _T.INT, "1", "Default number of replicas of a topic.", _POSITIVE, acts=True),
+    _static(
+        DEFAULT_FACTOR,
+        _T.INT,
+        None,
+        "Replicas of a new topic. Unset: three, or one on each of fewer nodes.",
+        _POSITIVE,
+        acts=True,
+    ),
     _static("create.topic.policy.class.name", _T.CLASS, None, "In Kafka, a Java class that validates new topics."),
     _static("alter.config.policy.class.name", _T.CLASS, None, "In Kafka, a Java class that validates changes of settings."),
     SettingDefinition("unclean.leader.election.enable", _T.BOOLEAN, "false", "Default of the topic setting of this name.", ceiling=NEVER_UNCLEAN),

@@ -42,10 +42,15 @@ def _widest(texts: Sequence[str]) -> str:
     return Pause(min(one.from_ms for one in pauses), max(one.until_ms for one in pauses)).text() if pauses else ""
 
 
-def _at_least_the_majority(counts: Sequence[int]) -> int:
+def _at_least_the_majority(counts: Sequence[int | None]) -> int | None:
     """A higher count can refuse writes or new topics, so one node must not impose it on the others."""
-    of_majority = sorted(counts)[(len(counts) - 1) // 2]
-    return max(counts[0], of_majority)
+    of_majority = sorted(counts, key=_rank)[(len(counts) - 1) // 2]
+    return max(counts[0], of_majority, key=_rank)
+
+
+def _rank(count: int | None) -> float:
+    """An unset replication factor is three where that is possible, so it lies between two and three."""
+    return 2.5 if count is None else count
 
 
 _HIGHEST = Rule("the highest", max)

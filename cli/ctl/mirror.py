@@ -28,7 +28,9 @@ def create(
     source: Annotated[str, typer.Option("--from", help=FROM_HELP, show_default=False)],
     topics: TopicsFlag = None,
     command_config: ConfigFlag = None,
-    replicas: Annotated[int | None, typer.Option("--replicas", min=1, help="Replicas of each copy.", show_default="as in the source")] = None,
+    replicas: Annotated[
+        int | None, typer.Option("--replicas", min=1, help="Replicas of each copy.", show_default="the default, or the source's if more")
+    ] = None,
     acls: Annotated[bool, typer.Option("--acls", help="Also copy all ACLs.")] = False,
     quotas: Annotated[bool, typer.Option("--quotas", help="Also copy all quotas.")] = False,
     throttle: ThrottleFlag = None,

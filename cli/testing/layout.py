@@ -158,7 +158,7 @@ class Layout:
 
     def _settings(self, kafka_port: int) -> dict[str, str]:
         options = self.options
-        settings = {"default.replication.factor": str(min(3, options.nodes)), **QUICK}
+        settings = dict(QUICK)
         if options.users:
             settings["sasl.enabled.mechanisms"] = "SCRAM-SHA-512,SCRAM-SHA-256,PLAIN"
         if options.tls == MUTUAL:

@@ -115,16 +115,11 @@ class SchemasTopic:
                 raise RefusedError(f"offset {offset}", ErrorCode.OFFSET_NOT_AVAILABLE)
 
     def _create(self) -> None:
-        """With three replicas if the cluster has the brokers, whatever its default is."""
-        for replicas in (3, 2, 1):
-            try:
-                topics.create(self._client, TOPIC, 1, replicas, SETTINGS)
-                return
-            except RefusedError as error:
-                if error.code == ErrorCode.TOPIC_ALREADY_EXISTS:
-                    return
-                if error.code != ErrorCode.INVALID_REPLICATION_FACTOR or replicas == 1:
-                    raise
+        try:
+            topics.create(self._client, TOPIC, 1, -1, SETTINGS)
+        except RefusedError as error:
+            if error.code != ErrorCode.TOPIC_ALREADY_EXISTS:
+                raise
 
     def _append(self, place: Place, batch: bytes) -> None:
         topic = self._describe()

@@ -53,7 +53,7 @@ class Hosted:
         )
         self._ids = 0
         self.settings = dict(SETTINGS)
-        topics = InternalTopics(None, lambda: image, SETTINGS, lambda: len(node.cluster.node_ids))  # type: ignore[arg-type]
+        topics = InternalTopics(None, lambda: image, SETTINGS)  # type: ignore[arg-type]
         self.coordination = broker.coordination = Coordination(
             topics, lambda: image, self.settings, node.clock, node.wall_time_ms, self._new_member_id
         )

@@ -45,8 +45,8 @@ def test_a_new_cluster_that_is_healthy_survives_the_loss_of_its_first_node(clust
     slow = cluster.random.sample(others, cluster.random.choice((1, 2)))
     for process in slow:
         process.crash()
-    wait(cluster, lambda: first.serving)
-    assert all(f"seed {process.id} has not joined" in " ".join(reasons(first)) for process in slow)
+    wait(cluster, lambda: all(f"seed {process.id} has not joined" in " ".join(reasons(first)) for process in slow))
+    assert not first.serving
     for process in slow:
         process.start()
     wait(cluster, lambda: not reasons(first), 200)

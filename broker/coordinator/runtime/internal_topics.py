@@ -16,40 +16,28 @@ CREATE_TIMEOUT_MS = 5_000
 
 
 class InternalTopics:
-    """`brokers_expected` returns the number of brokers that the cluster should have at least. A topic that is requested while the first brokers start
-    thus gets its full replication factor."""
+    """Creates an internal topic with as many of its replicas as there are brokers. It gains the others when the cluster grows."""
 
-    __slots__ = ("_brokers_expected", "_controller", "_image", "_settings")
+    __slots__ = ("_controller", "_image", "_settings")
 
-    def __init__(
-        self, controller: Controller, image: Callable[[], MetadataImage], settings: Mapping[str, object], brokers_expected: Callable[[], int]
-    ) -> None:
+    def __init__(self, controller: Controller, image: Callable[[], MetadataImage], settings: Mapping[str, object]) -> None:
         self._controller = controller
         self._image = image
         self._settings = settings
-        self._brokers_expected = brokers_expected
 
     async def ensure(self, name: str) -> None:
         """Create the topic if it does not exist. Raises KafkaError(COORDINATOR_NOT_AVAILABLE), which clients retry."""
-        image = self._image()
-        if name in image.topics:
+        if name in self._image().topics:
             return
         topic = self.definition(name)
-        if topic.replication_factor > len(image.brokers):
-            have, wanted = len(image.brokers), topic.replication_factor
-            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{name} needs {wanted} brokers, {have} are registered")
         result = (await self._controller.create_topics([topic], CREATE_TIMEOUT_MS, False))[0]
         if result.error not in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{name} could not be created: {result.message or result.error.name}")
 
-    def awaited_nodes(self) -> int:
-        """The seeds of a cluster that may still be forming, or 0. In one that has had groups, missing nodes were removed."""
-        return 0 if GROUPS_TOPIC in self._image().topics else self._brokers_expected()
-
     def definition(self, name: str) -> NewTopic:
         """Return the settings for creating a topic automatically: Kafka's for an internal topic, the defaults for any other."""
         settings = self._settings
-        brokers = max(len(self._image().brokers), self._brokers_expected())
+        brokers = max(1, len(self._image().brokers))
         if name == GROUPS_TOPIC:
             partitions = int_setting(settings, "offsets.topic.num.partitions")
             factor = min(int_setting(settings, "offsets.topic.replication.factor"), brokers)

@@ -16,7 +16,7 @@ import msgspec
 
 from broker.metadata.builder import topic_image
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.levels import ACLS, CREDENTIALS, QUOTAS
+from broker.metadata.levels import ACLS, CREDENTIALS, QUOTAS, RELEASE_0_9, is_finalized
 from broker.metadata.operations.draft import ItemResult, OperationResult, check_level
 from broker.metadata.operations.machine import MetadataMachine, PendingOperation
 from broker.metadata.operations.operations import (
@@ -46,6 +46,7 @@ from broker.metadata.operations.operations import (
 )
 from broker.metadata.operations.quotas import AlterQuotas, QuotaChange
 from broker.metadata.operations.topics import creation_steps
+from broker.metadata.planning.default_replicas import default_factor
 from broker.metadata.records import CredentialChanged
 from chronik._base.correlation import current_id
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -151,7 +152,7 @@ class Controller:
     async def create_topics(
         self, topics: Sequence[NewTopic], timeout_ms: int, validate_only: bool, principal: str = ANONYMOUS
     ) -> Sequence[TopicResult]:
-        specs = tuple(msgspec.structs.replace(topic, topic_id=self._new_id()) for topic in topics)
+        specs = tuple(self._completed(topic) for topic in topics)
         results: list[TopicResult] = []
         for step in creation_steps(specs, self._machine.policy):
             result = await self._submit_items(CreateTopics(step, validate_only), timeout_ms, principal)
@@ -159,6 +160,14 @@ class Controller:
                 return results + self._topic_results(result, len(specs) - len(results))
             results += self._topic_results(result, len(step))
         return results
+
+    def _completed(self, topic: NewTopic) -> NewTopic:
+        """Give the topic its id. While the controller may run an older release, whose default is one replica, also name its replication factor."""
+        image = self._machine.image
+        if topic.has_default_factor and not is_finalized(image, RELEASE_0_9):
+            factor = default_factor(image, self._machine.policy.default_replication_factor)
+            topic = msgspec.structs.replace(topic, replication_factor=factor)
+        return msgspec.structs.replace(topic, topic_id=self._new_id())
 
     async def delete_topics(self, topics: Sequence[str | bytes], timeout_ms: int, principal: str = ANONYMOUS) -> Sequence[TopicResult]:
         """`topics`: names or 16-byte ids. The topics in the results have only name and id."""
@@ -205,9 +214,9 @@ class Controller:
             self._producer_fetch = None
             fetch.set_result(failure)
 
-    async def create_cluster(self, cluster_id: str, feature_level: int = 0) -> None:
+    async def create_cluster(self, cluster_id: str, feature_level: int = 0, is_forming: bool = False) -> None:
         """Write the cluster id. Idempotent; called by the node that creates the cluster."""
-        await self.submit(CreateCluster(cluster_id, feature_level), INTERNAL_TIMEOUT_MS)
+        await self.submit(CreateCluster(cluster_id, feature_level, is_forming), INTERNAL_TIMEOUT_MS)
 
     async def register_broker(self, registration: RegisterBroker, timeout_ms: int = INTERNAL_TIMEOUT_MS) -> int:
         """Return the broker's generation. Raises KafkaError(INVALID_REQUEST) if the broker is permanently refused."""

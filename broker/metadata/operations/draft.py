@@ -78,7 +78,7 @@ class ControllerPolicy:
     """
 
     default_partitions: int = 1
-    default_replication_factor: int = 1
+    default_replication_factor: int | None = None  # None: not set
     partitions_per_request_max: int = 10_000
     replicas_per_broker_max: int = 50_000
     settings_bytes_max: int = 64 * 1024 * 1024

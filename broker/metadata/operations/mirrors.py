@@ -17,7 +17,7 @@ from broker.metadata.operations.acls import CreateAcls, check_acl
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.pauses import maybe_pause_retention
-from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey, partition_specs
+from broker.metadata.operations.topics import CreateTopics, DeleteTopics, NewTopic, TopicKey, added_partitions
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.security.acls import Acl, Pattern, Resource
 
@@ -184,10 +184,9 @@ class FollowTopics(OperationBase, frozen=True, omit_defaults=True):
         for key in sorted({*configs, *topic.configs} - LOCAL_SETTINGS):
             if configs.get(key) != topic.configs.get(key):
                 draft.add(r.ConfigChanged(RESOURCE_TOPIC, topic.name, key, configs.get(key)))
-        existing = [partition.replicas for partition in topic.partitions]
-        if spec.partitions > len(existing):
-            replicas = draft.place(topic.topic_id, existing, spec.partitions - len(existing), len(existing[0]))
-            draft.add(r.PartitionsAdded(topic.topic_id, partition_specs(draft.image, replicas)))
+        missing = spec.partitions - len(topic.partitions)
+        if missing > 0:
+            draft.add(added_partitions(draft, topic, missing))
 
 
 def check_copied_acls(image: MetadataImage, acls: Iterable[Acl]) -> None:

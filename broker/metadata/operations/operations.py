@@ -21,7 +21,7 @@ from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.operations.producer_ids import block_start
 from broker.metadata.operations.quotas import AlterQuotas
-from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
+from broker.metadata.operations.reassignments import AddReplicas, AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
 from broker.metadata.operations.removal import UnregisterBroker
 from broker.metadata.operations.restores import MarkRestoreWhole, StartRestore
 from broker.metadata.operations.tasks import BeginMoves, CancelTask, EndTask, LimitTask, StartTask
@@ -51,6 +51,7 @@ class CreateCluster(OperationBase, frozen=True, omit_defaults=True):
 
     cluster_id: str
     feature_level: int = 0
+    is_forming: bool = False
 
     def execute(self, draft: Draft) -> OperationResult:
         existing = draft.image.cluster_id
@@ -62,6 +63,17 @@ class CreateCluster(OperationBase, frozen=True, omit_defaults=True):
             draft.add(r.ClusterCreated(self.cluster_id))
             if self.feature_level:
                 draft.add(r.FeatureLevelRaised(self.feature_level))
+            if self.is_forming:
+                draft.add(r.FormingChanged(True))
+        return OperationResult()
+
+
+class EndForming(OperationBase, frozen=True, omit_defaults=True):
+    """Sent by the leader of `__meta` when that group has its voters. A majority of them commits the record, so they know that they vote."""
+
+    def execute(self, draft: Draft) -> OperationResult:
+        if draft.image.is_forming:
+            draft.add(r.FormingChanged(False))
         return OperationResult()
 
 
@@ -411,9 +423,11 @@ Operation = (
     | CreatePartitions
     | ConfirmDeletion
     | AlterReassignments
+    | AddReplicas
     | SettleReassignment
     | ConfirmRemovals
     | CreateCluster
+    | EndForming
     | RegisterBroker
     | UnregisterBroker
     | AllocateProducerIds

@@ -17,6 +17,8 @@ from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.topics import TopicKey
 from broker.metadata.planning.assignment import check_manual_replicas
+from broker.metadata.planning.default_replicas import follows_nodes
+from broker.metadata.tasks import partition_of, running_task
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import generation_of
 from wal.entry import GroupId
@@ -50,6 +52,7 @@ class AlterReassignments(OperationBase, frozen=True, omit_defaults=True):
                     text = f"The replication factor is {len(partition.original or partition.replicas)}, and the request does not allow changing it."
                     raise KafkaError(ErrorCode.INVALID_REPLICATION_FACTOR, text)
                 set_target_replicas(draft, topic, partition, item.replicas)
+                mark_chosen(draft, topic, partition)
             elif partition.original:
                 set_target_replicas(draft, topic, partition, partition.original)
             else:
@@ -57,6 +60,30 @@ class AlterReassignments(OperationBase, frozen=True, omit_defaults=True):
         except KafkaError as error:
             return ItemResult.of(error, item.name)
         return ItemResult(name=item.name)
+
+
+class AddReplicas(OperationBase, frozen=True, omit_defaults=True):
+    """The cluster's own moves for partitions that follow the number of nodes. Returns one result per move.
+
+    A partition is left alone if an operator has moved it, or named its replicas, since the move was planned.
+    """
+
+    moves: tuple[r.PartitionMove, ...]
+
+    def execute(self, draft: Draft) -> OperationResult:
+        return OperationResult(items=tuple(self._item(move, draft) for move in self.moves))
+
+    def _item(self, move: r.PartitionMove, draft: Draft) -> ItemResult:
+        partition = partition_of(draft.image, move)
+        if partition is None or partition.replicas != move.current or running_task(draft.image):
+            return ItemResult()
+        topic = draft.image.topics_by_id[move.topic_id]
+        try:
+            if follows_nodes(topic, partition):
+                set_target_replicas(draft, topic, partition, move.replicas)
+        except KafkaError as error:
+            return ItemResult.of(error, topic.name)
+        return ItemResult()
 
 
 class SettleReassignment(OperationBase, frozen=True, omit_defaults=True):
@@ -104,6 +131,12 @@ def find_partition(name: str, number: int, draft: Draft) -> tuple[TopicImage, Pa
     if topic is None or not 0 <= number < len(topic.partitions):
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Topic '{name}' has no partition {number}.")
     return topic, topic.partitions[number]
+
+
+def mark_chosen(draft: Draft, topic: TopicImage, partition: PartitionImage) -> None:
+    """An operator has named the partition's replicas, so their number stays."""
+    if partition.follows_default:
+        draft.add(r.ReplicasChosen(topic.topic_id, partition.partition))
 
 
 def set_target_replicas(draft: Draft, topic: TopicImage, partition: PartitionImage, replicas: tuple[int, ...]) -> None:

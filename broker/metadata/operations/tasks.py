@@ -14,7 +14,7 @@ from broker.metadata.image import TaskImage
 from broker.metadata.levels import TASKS
 from broker.metadata.operations.draft import Draft, ItemResult, OperationResult
 from broker.metadata.operations.operation import OperationBase
-from broker.metadata.operations.reassignments import set_target_replicas
+from broker.metadata.operations.reassignments import mark_chosen, set_target_replicas
 from broker.metadata.operations.removal import UnregisterBroker
 from broker.metadata.operations.renaming import rename
 from broker.metadata.operations.topics import DeleteTopics, TopicKey
@@ -26,6 +26,8 @@ from broker.metadata.tasks import (
     CANCELLED,
     DECOMMISSION,
     DONE,
+    REASSIGN,
+    REBALANCE,
     REPLACE,
     RESTART,
     RUNNING,
@@ -75,7 +77,16 @@ class StartTask(OperationBase, frozen=True, omit_defaults=True):
         draft.add(
             r.TaskStarted(task_id, self.kind, self.what, self.now_ms, self.at_a_time, self.node_id, self.moves, restarts, self.bytes_per_second)
         )
+        if self.kind == REASSIGN:
+            self._mark_unchanged(draft)
         return OperationResult(value=task_id)
+
+    def _mark_unchanged(self, draft: Draft) -> None:
+        """A move to the present replicas never begins, but names them all the same."""
+        for move in self.moves:
+            if move.replicas == move.current:
+                topic = draft.image.topics_by_id[move.topic_id]
+                mark_chosen(draft, topic, topic.partitions[move.partition])
 
     def _check_moves(self, draft: Draft) -> None:
         image = draft.image
@@ -167,10 +178,10 @@ class BeginMoves(OperationBase, frozen=True, omit_defaults=True):
     moves: tuple[r.PartitionMove, ...]
 
     def execute(self, draft: Draft) -> OperationResult:
-        _running(draft, self.task_id)
-        return OperationResult(items=tuple(self._item(move, draft) for move in self.moves))
+        task = _running(draft, self.task_id)
+        return OperationResult(items=tuple(self._item(task, move, draft) for move in self.moves))
 
-    def _item(self, move: r.PartitionMove, draft: Draft) -> ItemResult:
+    def _item(self, task: TaskImage, move: r.PartitionMove, draft: Draft) -> ItemResult:
         topic, partition = draft.image.topics_by_id.get(move.topic_id), partition_of(draft.image, move)
         if topic is None or partition is None or partition.replicas != move.current:
             return ItemResult()  # deleted, or moved by somebody else
@@ -178,6 +189,9 @@ class BeginMoves(OperationBase, frozen=True, omit_defaults=True):
             set_target_replicas(draft, topic, partition, move.replicas)
         except KafkaError as error:
             return ItemResult.of(error, f"{topic.name}-{partition.partition}")
+        is_edited_plan = task.kind == REBALANCE and len(move.replicas) != len(move.current)
+        if task.kind == REASSIGN or is_edited_plan:
+            mark_chosen(draft, topic, partition)
         return ItemResult()
 
 

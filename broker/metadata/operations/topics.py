@@ -12,11 +12,14 @@ import msgspec
 
 from broker.metadata import records as r
 from broker.metadata.image import MetadataImage, TopicImage
+from broker.metadata.levels import RELEASE_0_9, is_finalized
 from broker.metadata.operations.draft import ControllerPolicy, Draft, ItemResult, OperationResult
 from broker.metadata.operations.epochs import first_epoch, retire_epochs
 from broker.metadata.operations.operation import OperationBase
 from broker.metadata.operations.trash import delete_data, trash
 from broker.metadata.planning.assignment import check_manual_assignments, check_manual_replicas
+from broker.metadata.planning.default_replicas import default_factor, nodes_wanted
+from broker.metadata.planning.redundancy import count_nodes
 from broker.metadata.topic_names import check_topic_collision, check_topic_name
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.core.replica_id import replica_of
@@ -38,6 +41,18 @@ def partition_specs(image: MetadataImage, replicas: Sequence[tuple[int, ...]]) -
     return tuple(specs[chosen] for chosen in replicas)
 
 
+def added_partitions(draft: Draft, topic: TopicImage, count: int) -> r.PartitionsAdded:
+    """Place `count` more partitions of `topic`. They follow the default if one of the others does. Raises KafkaError."""
+    existing = [partition.replicas for partition in topic.partitions]
+    factor = len(existing[0])
+    following: tuple[int, ...] = ()
+    if any(partition.follows_default for partition in topic.partitions):
+        factor = nodes_wanted(topic, draft.policy.broker_settings(), count_nodes(draft.image.brokers))
+        following = tuple(range(len(existing), len(existing) + count))
+    replicas = draft.place(topic.topic_id, existing, count, factor)
+    return r.PartitionsAdded(topic.topic_id, partition_specs(draft.image, replicas), following)
+
+
 class NewTopic(msgspec.Struct, frozen=True, omit_defaults=True):
     """A topic to create. The submitting controller sets `topic_id`, so that a retry finds its own topic. -1 = the cluster's default."""
 
@@ -47,6 +62,10 @@ class NewTopic(msgspec.Struct, frozen=True, omit_defaults=True):
     assignments: dict[int, tuple[int, ...]] = {}
     configs: dict[str, str | None] = {}
     topic_id: bytes = b""
+
+    @property
+    def has_default_factor(self) -> bool:
+        return self.replication_factor == -1 and not self.assignments
 
     def partition_count(self, default: int) -> int:
         return len(self.assignments) or (self.partitions if self.partitions > 0 else default)
@@ -110,8 +129,10 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
         configs = draft.policy.validate_topic_configs(spec.configs)
         draft.check_settings(configs, {})
         draft.check_topic_features(configs)
-        replicas = self._replicas(spec, draft)
-        return r.TopicCreated(spec.name, spec.topic_id, partition_specs(image, replicas), configs, first_epoch(image, spec.name, spec.topic_id))
+        partitions = partition_specs(image, self._replicas(spec, draft))
+        is_unnamed = spec.has_default_factor and draft.policy.default_replication_factor is None
+        following = tuple(range(len(partitions))) if is_unnamed and is_finalized(image, RELEASE_0_9) else ()
+        return r.TopicCreated(spec.name, spec.topic_id, partitions, configs, first_epoch(image, spec.name, spec.topic_id), following)
 
     def _replicas(self, spec: NewTopic, draft: Draft) -> list[tuple[int, ...]]:
         if spec.assignments:
@@ -120,8 +141,8 @@ class CreateTopics(OperationBase, frozen=True, omit_defaults=True):
             for replicas in manual:
                 draft.load.add(replicas)
             return manual
-        partitions = spec.partitions if spec.partitions > 0 else draft.policy.default_partitions
-        factor = spec.replication_factor if spec.replication_factor > 0 else draft.policy.default_replication_factor
+        partitions = spec.partition_count(draft.policy.default_partitions)
+        factor = default_factor(draft.image, draft.policy.default_replication_factor) if spec.has_default_factor else spec.replication_factor
         return draft.place(spec.topic_id, (), partitions, factor)
 
 
@@ -240,25 +261,23 @@ class CreatePartitions(OperationBase, frozen=True, omit_defaults=True):
             if times > 1:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
             topic = TopicKey(spec.name).find(draft.image)
-            replicas = self._replicas(spec, topic, draft, limit)
+            record = self._record(spec, topic, draft, limit)
         except KafkaError as error:
             return ItemResult.of(error, spec.name)
         if self.validate_only:
-            draft.release(replicas)
+            draft.release(partition.replicas for partition in record.partitions)
         else:
-            image = draft.image
-            draft.add(r.PartitionsAdded(topic.topic_id, partition_specs(image, replicas)))
+            draft.add(record)
         return ItemResult(name=topic.name, topic_id=topic.topic_id)
 
-    def _replicas(self, spec: PartitionsSpec, topic: TopicImage, draft: Draft, limit: int) -> list[tuple[int, ...]]:
+    def _record(self, spec: PartitionsSpec, topic: TopicImage, draft: Draft, limit: int) -> r.PartitionsAdded:
         check_partition_count(topic, spec.count)
         added = spec.count - len(topic.partitions)
         if added > limit:
             raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Attempted to add {added} partitions; add at most {limit} at once.")
-        factor = len(topic.partitions[0].replicas)
         if spec.assignments is None:
-            existing = [partition.replicas for partition in topic.partitions]
-            return draft.place(topic.topic_id, existing, added, factor)
+            return added_partitions(draft, topic, added)
+        factor = len(topic.partitions[0].replicas)
         if len(spec.assignments) != added:
             text = f"Attempted to add {added} additional partition(s), but only {len(spec.assignments)} assignment(s) were specified."
             raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, text)
@@ -267,4 +286,4 @@ class CreatePartitions(OperationBase, frozen=True, omit_defaults=True):
         draft.check_room(added * factor)
         for replicas in spec.assignments:
             draft.load.add(replicas)
-        return list(spec.assignments)
+        return r.PartitionsAdded(topic.topic_id, partition_specs(draft.image, spec.assignments))

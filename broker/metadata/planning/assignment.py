@@ -1,8 +1,8 @@
 """Assigns replicas to brokers. Pure functions of the image; the error texts are those of Kafka's controller.
 
-Placement is greedy. The leader is the broker with the fewest leaders of the topic, then of the cluster. Followers go to racks that the partition does
-not use yet, then to the broker with the fewest followers of the topic, then with the fewest replicas. Ties are broken round-robin from a start
-derived from the topic's id, so that small topics do not all start at the same broker. A broker without a rack counts as its own rack.
+Placement is greedy. The leader is the broker with the fewest leaders of the topic, then of the cluster. Followers go to nodes and racks that the
+partition does not use yet, then to the broker with the fewest followers of the topic, then with the fewest replicas. Ties are broken round-robin from
+a start derived from the topic's id, so that small topics do not all start at the same broker. A broker without a rack counts as its own rack.
 
 Each choice compares all brokers. In a large topic one choice therefore stands for many partitions; otherwise one request could hold the controller
 for seconds.
@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
+from broker.config import WORKER_STRIDE
 from broker.metadata.image import BrokerImage, MetadataImage
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -82,6 +83,7 @@ def place(
     size = len(ids)
     start = int.from_bytes(topic_id[-8:], "big") % size
     racks = {broker: brokers[broker].rack or broker for broker in ids}
+    nodes = [broker % WORKER_STRIDE for broker in ids]
     topic = BrokerLoad.of(existing)
     placed: list[tuple[int, ...]] = []
     number = len(existing)
@@ -100,12 +102,14 @@ def place(
         )
         chosen = [ids[leader]]
         used = {racks[ids[leader]]: 1}
+        used_nodes = {nodes[leader]}
         for _ in range(replication_factor - 1):
             needs_available = 2 * (sum(broker in unavailable for broker in chosen) + 1) >= replication_factor
             follower = min(
                 (i for i in range(size) if ids[i] not in chosen),
                 key=lambda i: (
                     needs_available and ids[i] in unavailable,
+                    nodes[i] in used_nodes,
                     used.get(racks[ids[i]], 0),
                     ids[i] in unavailable,
                     topic.followers(ids[i]),
@@ -115,6 +119,7 @@ def place(
                 ),
             )
             chosen.append(ids[follower])
+            used_nodes.add(nodes[follower])
             used[racks[ids[follower]]] = used.get(racks[ids[follower]], 0) + 1
         return tuple(chosen)
 

@@ -13,6 +13,8 @@ from collections.abc import Collection, Iterator, Mapping
 
 from broker.metadata.image import MetadataImage
 from broker.metadata.planning.assignment import BrokerLoad, without_broker
+from broker.metadata.planning.default_replicas import follows_nodes
+from broker.metadata.planning.redundancy import count_nodes
 from broker.metadata.records import PartitionMove
 from chronik._kafka.errors import ErrorCode, KafkaError
 
@@ -297,15 +299,24 @@ def moves_away(image: MetadataImage, node: int) -> bool:
 
 
 def plan_without(image: MetadataImage, node: int, alive: Collection[int], unfit: Collection[int] = ()) -> list[PartitionMove]:
-    """Return the moves that empty `node`. `unfit` nodes get no replica. Raises KafkaError if there are too few other nodes."""
+    """Return the moves that empty `node`. `unfit` nodes get no replica. Raises KafkaError if there are too few other nodes.
+
+    A partition that follows the number of nodes, and is on all the others already, just loses its replica.
+    """
     load = BrokerLoad.of_image(image)
     others = {number: broker for number, broker in image.brokers.items() if number != node and number in alive}
+    nodes_left = count_nodes(image.brokers.keys() - {node})
+    is_last_worker = nodes_left < count_nodes(image.brokers)
     moves = []
     for topic in image.topics.values():
         for partition in topic.partitions:
             if node in partition.replicas:
                 allowed = {number: broker for number, broker in others.items() if number in partition.replicas or number not in unfit}
-                replicas = without_broker(partition.replicas, node, allowed, load)
+                kept = tuple(broker for broker in partition.replicas if broker != node)
+                can_shrink = follows_nodes(topic, partition) and others.keys() >= set(kept) and count_nodes(kept) == nodes_left
+                replicas = kept if can_shrink and is_last_worker else without_broker(partition.replicas, node, allowed, load)
+                if replicas is None and can_shrink:
+                    replicas = kept
                 if replicas is None:
                     needed = f"{topic.name}-{partition.partition} needs {len(partition.replicas)} nodes"
                     state = "are running" if allowed == others else "are running and have neither a full disk nor a closed port"

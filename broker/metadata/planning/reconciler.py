@@ -13,7 +13,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from broker.config import WORKER_STRIDE
 from broker.metadata.image import MetadataImage, PartitionImage, TopicImage
+from broker.metadata.planning.redundancy import count_nodes
 from broker.metadata.tasks import drained_node
 from raft.core.replica_id import node_of
 from wal.entry import META_GROUP, GroupId
@@ -108,7 +110,7 @@ def meta_voters_wanted(eligible: int) -> int:
 
 def meta_lacks_voters(image: MetadataImage, voters: int) -> bool:
     """Whether `__meta` would get more than `voters` voters if all registered brokers had caught up."""
-    racks = len({broker.rack or node for node, broker in image.brokers.items()})
+    racks = len(set(_voter_racks(image).values()))
     return voters < meta_voters_wanted(racks if racks >= 3 else len(image.brokers))
 
 
@@ -148,12 +150,14 @@ def _plan_meta_voters(image: MetadataImage, view: GroupView, lost: frozenset[int
     With three or more racks every voter has its own, so that the loss of a rack costs one vote.
     """
     ready = view.learners & view.caught_up
-    racks = Counter(_rack(image, replica) for replica in view.voters)
-    places = len(racks.keys() | {_rack(image, replica) for replica in ready})
+    of_brokers = _voter_racks(image)
+    rack = {replica: of_brokers.get(node_of(replica), node_of(replica)) for replica in view.voters | ready}
+    racks = Counter(rack[replica] for replica in view.voters)
+    places = len(set(rack.values()))
     wanted = meta_voters_wanted(places if places >= 3 else len(view.voters) + len(ready))
 
     def is_replaceable(replica: int) -> bool:
-        return node_of(replica) in lost or (places >= 3 and racks[_rack(image, replica)] > 1)
+        return node_of(replica) in lost or (places >= 3 and racks[rack[replica]] > 1)
 
     followers = [replica for replica in view.voters if node_of(replica) != view.leader]
     followers.sort(key=lambda replica: (node_of(replica) not in lost, not is_replaceable(replica), replica in view.caught_up, -replica))
@@ -169,18 +173,21 @@ def _plan_meta_voters(image: MetadataImage, view: GroupView, lost: frozenset[int
         if replaceable is None:
             return None
         if node_of(replaceable) in lost:
-            racks[_rack(image, replaceable)] -= 1  # its rack is free
-    successors = [replica for replica in ready if places < 3 or racks[_rack(image, replica)] == 0]
+            racks[rack[replaceable]] -= 1  # its rack is free
+    successors = [replica for replica in ready if places < 3 or racks[rack[replica]] == 0]
     if not successors:
         return None
-    promoted = min(successors, key=lambda replica: (racks[_rack(image, replica)], replica))
+    promoted = min(successors, key=lambda replica: (racks[rack[replica]], replica))
     return _change(view, view.voters | {promoted}, view.learners - {promoted}, f"broker {node_of(promoted)} has caught up and becomes a voter")
 
 
-def _rack(image: MetadataImage, replica: int) -> str | int:
-    node = node_of(replica)
-    broker = image.brokers.get(node)
-    return (broker.rack if broker is not None else None) or node
+def _voter_racks(image: MetadataImage) -> dict[int, str | int]:
+    """Return the rack of each broker. With fewer than three racks, nodes with workers take their place, or one node could have most votes."""
+    racks = {node: broker.rack or node for node, broker in image.brokers.items()}
+    has_workers = count_nodes(racks) < len(racks)
+    if has_workers and len(set(racks.values())) < 3:
+        return {node: node % WORKER_STRIDE for node in racks}
+    return racks
 
 
 def plan_partition(image: MetadataImage, partition: PartitionImage, view: GroupView, alive: frozenset[int]) -> Step | None:

@@ -211,6 +211,20 @@ class Room:
         restores = [task for task in _running(survey.image) if task.restoration is not None]
         self._check("the moves do not fit", survey.of_moves(moves, at_a_time), restores, survey)
 
+    async def fitting(self, moves: Sequence[PartitionMove], beside: Sequence[PartitionMove]) -> list[PartitionMove]:
+        """Return those of `moves` that fit on the disks together, beside the running moves `beside` and the tasks."""
+        survey = await self._survey(_groups_of_moves(self._base.image(), (*beside, *moves)))
+        room = survey.room()
+        earlier = survey.of_moves(beside, len(beside))
+        earlier += [copy for task in _running(survey.image) for copy in survey.of_task(task)]
+        found = []
+        for move in moves:
+            copies = survey.of_moves([move], 1)
+            if not _added_shortages(copies, earlier, room):
+                earlier += copies
+                found.append(move)
+        return found
+
     async def check_restore(self, plan: RestorePlan) -> None:
         """Raises Refused if the topic cannot fit, wherever its replicas are placed."""
         saved = plan.facts.saved

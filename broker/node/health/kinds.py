@@ -94,6 +94,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "under_replicated_partitions": Kind(GOES_ON, "replicas are missing or behind", _LAG, _HOLDS_REPLICAS_BACK, Where.MISSING_REPLICAS, True),
     "replica_lagging": Kind("Clients may see old topics and leaders on {nodes}", "the metadata is behind", _LAG, _HOLDS_REPLICAS_BACK),
     "learner": Kind("Clients may see old topics and leaders on {nodes}", "the metadata is still being copied", _LAG, _HOLDS_REPLICAS_BACK),
+    "replicas_postponed": Kind("Topics lack replicas", "new replicas lack disk space", f"{_DISK_FULL}#a-task-needs-room", _SHORT, Where.ANY_NODE),
     "rebalance_postponed": Kind("The load stays uneven", "the rebalance lacks disk space", f"{_DISK_FULL}#a-task-needs-room", _SHORT, Where.ANY_NODE),
     # Disks
     "disk_full": Kind(GOES_ON, "{disks} full", _DISK_FULL, can_stop_partitions=True),

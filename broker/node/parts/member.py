@@ -17,9 +17,11 @@ from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.operations.mirrors import first_to_revert
 from broker.metadata.peers import Peers
+from broker.metadata.planning.default_replicas import configured_factor
 from broker.metadata.replication.group import MetaGroup, SnapshotLimits
 from broker.metadata.replication.membership import MetaMembers
 from broker.metadata.replication.snapshots import SnapshotFiles
+from broker.metadata.tasks import default_rate
 from broker.mirror.context import MirrorContext
 from broker.mirror.service import Mirrors
 from broker.node.parts.backups import Backups
@@ -130,7 +132,8 @@ class Member:
         self._repair = Repair(
             self.replicas, base.controller, base.image, base.links, base.tasks, DamagedFiles(base.directory, base.quarantine, base.disk)
         )
-        self._throttling = Throttling(self.driver, self.replicas.by_id, base.settings, MoveLimits(base.image, base.leaders), base.links, base.tasks)
+        move_limits = MoveLimits(base.image, base.leaders, lambda: default_rate(base.settings))
+        self._throttling = Throttling(self.driver, self.replicas.by_id, base.settings, move_limits, base.links, base.tasks)
         base.leaders.add_listener(self._throttling.update)
         self._deletions = Deletions(self.replicas, base.controller, base.image, base.tasks)
         self._converted = ConvertedTopics(base.files, base.directory, base.controller, base.image, base.tasks)
@@ -183,7 +186,7 @@ class Member:
         passed_ms = base.time.passed_ms
         surroundings = NodeContext(base.node_id, base.clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles, passed_ms)
         transactions = TransactionCalls(surroundings, self._partition, self.driver.calls, base.links, base.controller, base.tasks, base.incarnation)
-        internal_topics = InternalTopics(base.controller, base.image, base.settings, lambda: len(base.config.seeds))
+        internal_topics = InternalTopics(base.controller, base.image, base.settings)
         coordination = Coordination(
             internal_topics, base.image, base.settings, base.clock, base.wall_time_ms, troubles=base.troubles, passed_ms=passed_ms
         )
@@ -448,7 +451,7 @@ def _policy(base: NodeBase, driver: Driver, unfit: Callable[[], frozenset[int]])
     return ControllerPolicy(
         leader_epoch=leader_epoch,
         default_partitions=int_setting(base.settings, "num.partitions"),
-        default_replication_factor=int_setting(base.settings, "default.replication.factor"),
+        default_replication_factor=configured_factor(base.settings),
         available=lambda: alive_nodes(driver),
         unfit=unfit,
         roll_call=partial(roll_call, driver),

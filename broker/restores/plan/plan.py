@@ -49,8 +49,9 @@ class RestorePlan(NamedTuple):
         """Return the change of `__meta` that creates the restored topic with this id, and its task."""
         facts = self.facts
         manifest = facts.backup.manifest
-        replicas, configs, _ = self.definition
-        topic = NewTopic(facts.request.restored_name, self.partitions, replicas, configs={**configs}, topic_id=topic_id)
+        definition = self.definition
+        factor = -1 if definition.has_default_factor else definition.replicas
+        topic = NewTopic(facts.request.restored_name, self.partitions, factor, configs={**definition.configs}, topic_id=topic_id)
         source = facts.saved.topic.topic_id, manifest.number, manifest.time_ms
         later = self.later.record if self.later is not None else None
         restoration = Restoration(topic_id, *source, self.offsets, "; ".join(self.remarks), self.sets_positions, later=later)
@@ -75,4 +76,4 @@ def _definition(facts: Facts) -> Definition:
     """A backup of 0.3.0 lacks the settings of its nodes. Most likely they were today's."""
     manifest, image = facts.backup
     then = facts.settings if manifest.node_settings is None else saved_settings(manifest, image)
-    return define(facts.saved.topic, facts.request.restored_name, then, facts.settings, len(facts.image.brokers))
+    return define(facts.saved.topic, facts.request.restored_name, then, facts.settings, facts.image)

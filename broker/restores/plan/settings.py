@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from broker.metadata.image import TopicImage
+from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.mirrors import LOCAL_SETTINGS
+from broker.metadata.planning.default_replicas import configured_factor, factor_of_copy
 from broker.partition.config import TopicConfig
 from broker.settings import TOPIC_SETTINGS, format_value, topic_default, validate_topic_config
 from broker.settings.share_groups import TOPIC_GROUP
@@ -24,9 +25,10 @@ class Definition(NamedTuple):
     configs: dict[str, str]
     remarks: list[str]
     """Differences from the saved topic, each a clause."""
+    has_default_factor: bool
 
 
-def define(saved: TopicImage, name: str, defaults_then: Mapping[str, object], defaults_now: Mapping[str, object], brokers: int) -> Definition:
+def define(saved: TopicImage, name: str, defaults_then: Mapping[str, object], defaults_now: Mapping[str, object], image: MetadataImage) -> Definition:
     """The defaults are broker settings. One that has changed becomes a setting of the topic: today's might delete what the old one kept.
 
     Under another `name` it is a copy to look at, whose records are nobody's jobs.
@@ -39,10 +41,13 @@ def define(saved: TopicImage, name: str, defaults_then: Mapping[str, object], de
         configs |= former
         remarks.append("it keeps these former defaults as its own settings: " + ", ".join(f"{key}={text}" for key, text in former.items()))
 
-    replicas = min(len(one.replicas) for one in saved.partitions)
-    if replicas > brokers:
-        remarks.append(f"its replication factor is {brokers} instead of {replicas}, because there are no more brokers")
-        replicas = brokers
+    saved_replicas = min(len(one.replicas) for one in saved.partitions)
+    replicas = min(saved_replicas, len(image.brokers))
+    has_default_factor = False
+    if any(one.follows_default for one in saved.partitions):
+        replicas, has_default_factor = factor_of_copy(image, configured_factor(defaults_now), saved_replicas)
+    if replicas < saved_replicas:
+        remarks.append(f"its replication factor is {replicas} instead of {saved_replicas}, because there are no more brokers")
 
     config = TopicConfig.parse(configs, defaults_now)
     if config.min_insync_replicas > replicas:
@@ -52,7 +57,7 @@ def define(saved: TopicImage, name: str, defaults_then: Mapping[str, object], de
         remarks.append(f"retention.ms={config.retention_ms} counts from the end of the restore")
     if config.deletes and config.retention_bytes >= 0:
         remarks.append(f"retention.bytes={config.retention_bytes} still deletes the oldest records of a larger partition")
-    return Definition(replicas, configs, remarks)
+    return Definition(replicas, configs, remarks, has_default_factor)
 
 
 def _valid_settings(saved: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:

@@ -54,7 +54,8 @@ class LaterRecords(TopicRestores):
         self._wait_saved()
         from_ms, begun = self.now_ms, [job.count for job in self.jobs]
         self._pass(3 * self.random.random())
-        span = range(from_ms, self.now_ms) if self.random.random() < 0.6 else range(0)
+        skips = self.counts["skipped_span"] <= self.counts["kept_all"]  # so that each run has both
+        span = range(from_ms, self.now_ms) if skips else range(0)
         skipping = {"skip_from_ms": span.start, "skip_until_ms": span.stop} if span else {}
         known = set(self._image().tasks)
         answer = self._call(lambda node: node._operations.restores.start(topic=LEDGER, at_ms=from_ms, replace=True, keep_later=True, **skipping))

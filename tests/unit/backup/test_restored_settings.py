@@ -155,7 +155,7 @@ def test_fewer_nodes_lower_what_they_cannot_meet_and_say_so():
     image, report = restore(node({"default.replication.factor": "3"}), node(), saved, nodes=1)
     assert image.topics["safe"].configs == {"min.insync.replicas": "1"}
     assert "min.insync.replicas is lowered to the number of replicas on __transaction_state, safe." in report
-    assert live_settings(node(), image.broker_configs)["default.replication.factor"] == 1
+    assert live_settings(node(), image.broker_configs)["default.replication.factor"] is None
     three = node({"default.replication.factor": "3"})
     assert "New topics are refused until there are 3 nodes" in restore(three, three, saved, nodes=1)[1]
 

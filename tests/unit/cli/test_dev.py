@@ -189,7 +189,7 @@ def test_the_written_configuration_is_complete(options):
     assert node.remote.url == f"file://{options.data_dir}/bucket"
     assert node.admin.sql == "local"
     assert node_config(load({}, node_environment({"CHRONIK_REMOTE_URL": "file:///other"}), plans[1].config_path)).remote.url == "file:///other"
-    assert (node.kafka["default.replication.factor"], node.kafka["num.partitions"]) == ("3", "6")
+    assert (node.kafka.get("default.replication.factor"), node.kafka["num.partitions"]) == (None, "6")
     write_config(plans[0], plans, {"default.replication.factor": "1"})
     assert tomllib.loads(plans[0].config_path.read_text())["kafka"]["default.replication.factor"] == "1"
 
@@ -200,7 +200,6 @@ def test_workers_have_ports_of_their_own(options):
     found = load({}, {}, plans[1].config_path)
     assert (found.text("workers.count"), found.number("workers.first_port")) == ("3", options.kafka_port + 109)
     assert found.number("workers.api_port") == options.kafka_port + 12
-    assert found.kafka["default.replication.factor"] == "3"
 
 
 def test_invalid_node_counts_and_ports_are_refused(tmp_path):

@@ -427,7 +427,7 @@ class FakeBroker:
         self.settings: Mapping[str, object] = broker_settings(dict(settings or {}))
         self.static_settings = self.settings
         self.transactions = FakeTransactions()
-        topics = InternalTopics(self.controller, lambda: self.image, self.settings, lambda: 1)
+        topics = InternalTopics(self.controller, lambda: self.image, self.settings)
         self.coordination = Coordination(topics, lambda: self.image, self.settings, self.clock, self.wall_time_ms)
         context = ShareContext(PartitionContext(self.clock, self.wall_time_ms, bool), lambda: self.image, self.settings, MemoryBudget(1 << 30))
         peers = Peers(1, self.leaders, SimpleNamespace(serve=lambda method, handler: None))

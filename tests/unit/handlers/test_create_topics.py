@@ -51,19 +51,6 @@ async def test_settings_of_many_topics_are_collected_once(world: World, monkeypa
     assert all({one.name: one.value for one in topic.configs}["retention.ms"] == "1000" for topic in response.topics)
 
 
-async def test_only_the_library_waits_for_the_nodes_of_a_new_cluster(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def create(name: str, wants_safe_replicas: bool) -> int:
-        topic = CreatableTopic(name=name, num_partitions=1, replication_factor=-1)
-        request = CreateTopicsRequest(topics=[topic], wants_safe_replicas=wants_safe_replicas)
-        return (await world.client().acall(request, CreateTopicsResponse, 7)).topics[0].error_code
-
-    monkeypatch.setattr(world.broker.coordination.internal_topics, "_brokers_expected", lambda: 3)
-    assert await create("kafka", False) == ErrorCode.NONE
-    assert await create("jobs", True) == ErrorCode.NOT_ENOUGH_REPLICAS
-    world.broker.add_topic("__consumer_offsets")
-    assert await create("jobs", True) == ErrorCode.NONE
-
-
 async def test_each_topic_has_its_own_error(world: World) -> None:
     one = CreatableReplicaAssignment(partition_index=1, broker_ids=[1])
     topics = [

@@ -242,7 +242,7 @@ def test_the_number_of_replicas_is_limited() -> None:
     assert replica.run(CreatePartitions((PartitionsSpec("a", 16),))).items[0].error == ErrorCode.POLICY_VIOLATION
     assert replica.run(CreatePartitions((PartitionsSpec("a", 15),))).items[0].error == 0
     replica.run(DeleteTopics((TopicKey("a"),)))
-    assert create_one(replica, spec(name="b", partitions=30, topic_id=topic_id(2)))[0] == 0
+    assert create_one(replica, spec(name="b", partitions=30, replication_factor=1, topic_id=topic_id(2)))[0] == 0
 
 
 def test_a_request_for_many_topics_compares_their_names_with_an_index(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,8 @@ import pytest
 
 from broker.backup.saved.topics import has_predecessor
 from broker.metadata.builder import topic_image
-from broker.metadata.image import MetadataImage
+from broker.metadata.image import BrokerImage, MetadataImage
+from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.records import EpochsRetired, PartitionSpec, TopicCreated
 from broker.restores.plan.exposure import is_exposed
 from broker.restores.plan.settings import define
@@ -14,14 +15,24 @@ from chronik._kafka.security.acls import Acl, Operation, Pattern, Permission, Re
 FOREVER = {"log.retention.ms": "-1"}
 
 
-def defined(configs, then=FOREVER, now=FOREVER, brokers=3, name="orders"):
-    saved = topic_image(TopicCreated("orders", b"t" * 16, (PartitionSpec((1, 2, 3)),), configs))
-    return define(saved, name, broker_settings(then), broker_settings(now), brokers)
+def defined(configs, then=FOREVER, now=FOREVER, brokers=3, name="orders", replicas=(1, 2, 3), following=()):
+    saved = topic_image(TopicCreated("orders", b"t" * 16, (PartitionSpec(replicas),), configs, following=following))
+    image = MetadataImage(brokers={node: BrokerImage(node, "", 0, "") for node in range(1, brokers + 1)}, feature_level=FEATURE_LEVEL)
+    return define(saved, name, broker_settings(then), broker_settings(now), image)
+
+
+@pytest.mark.parametrize(
+    ("saved", "follows_default", "brokers", "expected"),
+    [((1,), True, 3, (3, True)), ((1,), False, 3, (1, False)), ((1, 2, 3), True, 1, (1, True)), ((1, 2, 3), False, 2, (2, False))],
+)
+def test_a_topic_that_followed_the_default_does_so_again(saved, follows_default, brokers, expected):
+    found = defined({}, brokers=brokers, replicas=saved, following=(0,) if follows_default else ())
+    assert (found.replicas, found.has_default_factor) == expected
 
 
 def test_settings_stay_except_those_that_belong_to_the_original():
     configs = {"segment.ms": "5000", "leader.replication.throttled.replicas": "0:1", "chronik.retention.pause": "0-5"}
-    assert defined(configs) == (3, {"segment.ms": "5000"}, [])
+    assert defined(configs) == (3, {"segment.ms": "5000"}, [], False)
 
 
 @pytest.mark.area("jobs")

@@ -17,6 +17,7 @@ from broker.config import NodeConfig
 from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import FEATURE_LEVEL
 from broker.metadata.mirrors import LOCAL_SETTINGS
+from broker.metadata.planning.default_replicas import configured_factor
 from broker.settings import BROKER_SETTINGS, TOPIC_SETTINGS, SettingValue, format_value, int_setting, topic_default
 from broker.settings.inherited import INHERITED, can_be_inherited, is_configured
 from broker.settings.kept import stored_value
@@ -146,8 +147,8 @@ class _Draft:
                 lowered.append(name)
         if lowered:
             self.lines.append(f"{MIN_INSYNC} is lowered to the number of replicas on {_named(lowered)}. Raise it when you add replicas.")
-        factor = int_setting(live_settings(self._config, self.stored()), REPLICAS)
-        if factor > self._nodes:
+        factor = configured_factor(live_settings(self._config, self.stored()))
+        if factor is not None and factor > self._nodes:
             self.lines.append(f"New topics are refused until there are {factor} nodes, or their configuration has a lower {REPLICAS}.")
 
     def pause_retention(self, pause: Pause) -> None:

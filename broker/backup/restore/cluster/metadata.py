@@ -61,6 +61,7 @@ def new_image(manifest: Manifest, newest: Manifest, url: str, cluster_id: str, s
         tasks={},
         answers={},
         lost=frozenset(),
+        is_forming=len({seat.node for seat in seats}) > 1,
     )
 
 

@@ -96,7 +96,7 @@ def request_creation(client: Client, topic: create_topics.CreatableTopic, valida
 def request_missing(client: Client, wanted: Sequence[create_topics.CreatableTopic]) -> None:
     """Create those of the topics that do not exist, and raise the first refusal. Does not wait for leaders.
 
-    Their default is three replicas with three nodes, unless the operator has chosen one.
+    Brokers before 0.9.0 give a topic one replica by default, unless the request has `wants_safe_replicas`.
     """
     request = create_topics.CreateTopicsRequest(topics=list(wanted), timeout_ms=client.timeout_ms, wants_safe_replicas=True)
 

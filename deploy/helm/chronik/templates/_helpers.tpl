@@ -82,9 +82,5 @@ remote.{{ $name }} = {{ toJson $value }}
 {{- include "chronik.settings" (dict "values" .Values.config "prefix" "" "quote" "") }}
 
 [kafka]
-{{- $kafka := include "chronik.settings" (dict "values" .Values.kafka "prefix" "" "quote" "\"") }}
-{{- if not (contains "\"default.replication.factor\"" $kafka) }}
-"default.replication.factor" = {{ ternary 3 1 (ge $replicas 3) }}
-{{- end }}
-{{- $kafka }}
+{{- include "chronik.settings" (dict "values" .Values.kafka "prefix" "" "quote" "\"") }}
 {{- end }}

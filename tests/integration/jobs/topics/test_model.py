@@ -13,10 +13,7 @@ from contextlib import ExitStack
 import pytest
 
 import chronik
-from chronik._kafka.client.administration import topics
-from chronik._kafka.client.connection.client import Client, parse_servers
 from tests.integration.jobs.topics.support import CHRONIK, started
-from tests.support.conditions import WAIT_S
 from tests.support.processes import ProcessCluster, wait_until
 
 pytestmark = pytest.mark.slow
@@ -102,19 +99,6 @@ def test_attempts_hold_where_one_node_has_a_lower_default(tmp_path):
         jobs.send_many(range(30), key=str)
         asyncio.run(handle_all())
         assert sorted(done) == list(range(30)) and not list(chronik.Topic("dlq.workers", int, url=cluster.bootstrap).read())
-
-
-def test_the_librarys_topics_have_three_replicas_also_while_a_node_is_away(tmp_path):
-    cluster = ProcessCluster(tmp_path, 3)
-    for node in cluster.nodes.values():
-        del node.environment["CHRONIK_KAFKA__DEFAULT_REPLICATION_FACTOR"]
-    with cluster, Client(parse_servers(cluster.bootstrap)) as client:
-        wait_until("three nodes", lambda: len(client.metadata([]).brokers) == 3)
-        wait_until("three voters", lambda: "learner" not in str(cluster.nodes[1].get("/admin/cluster/members")[1]))
-        topics.create(client, "kafka", 1, -1, {})
-        cluster.nodes[3].kill()
-        chronik.Topic("jobs", int, url=cluster.bootstrap, timeout=WAIT_S).send(1)
-        assert [len(client.topic(name).partitions[0].replica_nodes) for name in ("kafka", "jobs")] == [1, 3]
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -1,4 +1,4 @@
-"""Internal topics get their replicas when the cluster grows."""
+"""The pace at which partitions get their replicas when the cluster grows."""
 
 from collections import Counter
 from types import SimpleNamespace
@@ -7,8 +7,10 @@ import pytest
 
 from broker.metadata.operations.operations import CancelTask, CreateTopics, NewTopic, StartTask
 from broker.metadata.operations.reassignments import AlterReassignments, ConfirmRemovals, Reassignment, SettleReassignment
+from broker.metadata.planning.default_replicas import INTERNAL_FACTORS as FACTORS
 from broker.metadata.tasks import AT_A_TIME, REBALANCE
-from broker.node.administration.internal_replicas import FACTORS, REDUCED_MS, STEADY_MS, InternalReplicas
+from broker.node.administration.replica_growth import NO_ROOM_MS, POSTPONED, REDUCED_MS, STEADY_MS, ReplicaGrowth
+from broker.node.administration.room import Space, Survey
 from tests.unit.metadata.clusters import Replica, register
 from tests.unit.node.support import movement
 
@@ -24,10 +26,11 @@ class Grown:
         self.replica.run(CreateTopics(tuple(NewTopic(name, 12, 1, topic_id=bytes([at + 1]) * 16) for at, name in enumerate(names))))
         for node in others:
             register(self.replica, node)
-        self.base = movement(self.replica, self.alive)._base
+        moving = movement(self.replica, self.alive)
+        self.base, self.room = moving._base, moving._room
         self.base.settings = dict.fromkeys(FACTORS.values(), factor)
         self.base.machine, self.base.tasks = SimpleNamespace(serving=True), SimpleNamespace(spawn=self.spawned.append)
-        self.job = InternalReplicas(self.base, SimpleNamespace(alive=lambda: self.alive, problems=lambda: self.problems))
+        self.job = ReplicaGrowth(self.base, SimpleNamespace(alive=lambda: self.alive, problems=lambda: self.problems), self.room)
 
     def partitions(self):
         return [one for name in FACTORS for one in self.base.image().topics[name].partitions]
@@ -45,7 +48,7 @@ class Grown:
 
 
 @pytest.mark.parametrize(
-    ("others", "factor", "size"), [((2,), 3, 1), ((2,), 2, 2), ((2, 3), 3, 3), ((2, 3), 1, 1), ((2, 3), 5, 3), ((65_537, 131_073), 3, 1)]
+    ("others", "factor", "size"), [((2,), 3, 2), ((2,), 2, 2), ((2, 3), 3, 3), ((2, 3), 1, 1), ((2, 3), 5, 3), ((65_537, 131_073), 3, 1)]
 )
 async def test_the_factor_follows_the_nodes(others, factor, size):
     grown = Grown(*others, factor=factor)
@@ -85,4 +88,21 @@ async def test_an_operator_has_time_to_remove_a_node():
     grown.replica.run(ConfirmRemovals(3, (grown.partitions()[0].group_id,)))
     assert await grown.sizes() == {3: 23, 2: 1}
     grown.now_ms += REDUCED_MS
+    assert await grown.sizes() == {3: 24}
+
+
+async def test_a_partition_that_does_not_fit_waits_and_holds_up_no_other():
+    grown, reported = Grown(2, 3), []
+    grown.base.troubles = SimpleNamespace(report=lambda trouble, text: reported.append((trouble, text)))
+    sizes = {one.group_id: 10 for one in grown.partitions()} | {grown.partitions()[0].group_id: 5_000}
+    spaces = {1: Space(10_000, sizes=sizes), 2: Space(10_000), 3: Space(1_000)}
+
+    async def survey(groups):
+        return Survey(grown.base.image(), None, spaces)
+
+    grown.room._survey = survey
+    assert await grown.sizes() == {3: 23, 1: 1}
+    assert reported == [(POSTPONED, "the missing replicas of __consumer_offsets-0 do not fit on the disks of the other nodes")]
+    spaces[3] = Space(10_000)
+    grown.now_ms += NO_ROOM_MS
     assert await grown.sizes() == {3: 24}
