@@ -1,4 +1,4 @@
-"""Produce (key 0), versions 3-13: append record batches; respond when they are as durable as `acks` requires.
+"""Produce (key 0), versions 3-13: append record batches; respond when a majority has fsynced them, also with `acks=1`.
 
 v3 transactional id · v5 log start offset · v7 zstd · v8 error message and errors of records (KIP-467) · v9 flexible · v10 new leader in the response
 (KIP-951) · v11 TRANSACTION_ABORTABLE (KIP-890) · v13 topic ids (KIP-516). Versions 0-2 are advertised and refused (KAFKA-18659).

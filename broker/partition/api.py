@@ -111,7 +111,7 @@ class Partition(Protocol):
     def append(self, records: memoryview, acks: int, done: Callable[[AppendResult], None], connection: str = "", is_first: bool = False) -> None:
         """Append the batches of one Produce request. `records` must be writable and belongs to the partition from now on.
 
-        acks: -1 = committed on a majority (and min.insync.replicas), 1 = flushed on the leader, 0 = `done` is called at once. `done` is called
+        acks: 1 = committed, -1 = committed and on min.insync.replicas, 0 = `done` is called at once. `done` is called
         exactly once, for errors possibly before `append` returns.
 
         `connection`: the client's address and port. `is_first`: this is its first Produce request. Call this

@@ -1,11 +1,13 @@
 """Write path of a partition's leader: checks produce requests, proposes their batches, and sends the responses after commit.
 
+No response comes before the commit, whatever the request's acks. Only `min.insync.replicas` tells acks=all from acks=1.
+
 Errors returned to producers, and why:
 - NOT_LEADER_OR_FOLLOWER means "not appended": this replica does not lead, lost leadership before it proposed the batches, or Raft refused
   the proposal.
 - REQUEST_TIMED_OUT means unknown: leadership was lost after the batches were proposed. Even an entry that is truncated here may exist on another
   replica and be committed later (Raft, figure 8). Idempotent producers retry and get the original offset. Kafka returns NOT_LEADER_OR_FOLLOWER here.
-- A retried batch gets its original offset, whatever its acks, but only after the original is committed.
+- A retried batch gets its original offset, but only after the original is committed.
 - NOT_LEADER_OR_FOLLOWER also answers a batch with a sequence gap, until its resend shows that no earlier batch will come (`resends.py`). Kafka
   returns OUT_OF_ORDER_SEQUENCE_NUMBER at once; librdkafka then starts a new epoch and sends batches again that are already in the log (its issue
   4953). Kafka also accepts any sequence from an unknown producer at once; librdkafka then reports the missing batches as delivered.
@@ -93,7 +95,6 @@ class Appender:
         "_end_at_election",
         "_expired",
         "_expiry",
-        "_flush_bounds",
         "_gate",
         "_isr",
         "_log_start_wanted",
@@ -105,7 +106,6 @@ class Appender:
         "_proposed_end",
         "_term",
         "_waiting_commit",
-        "_waiting_flush",
         "_waiting_isr",
         "appended_ms",
         "config",
@@ -144,9 +144,7 @@ class Appender:
         self._proposed_end = 0
         self._end_at_election = -1  # the log's end when this replica last began to lead
         self._waiting_commit = AppendQueue()
-        self._waiting_flush = AppendQueue()
         self._waiting_isr: list[tuple[int, WaitingAppend]] = []
-        self._flush_bounds: list[int] = []
         self._preparer = preparer
         self._isr = InSyncReplicas()
         self._expiry = ProducerExpiry()
@@ -161,7 +159,7 @@ class Appender:
     @property
     def waiting(self) -> int:
         """Number of requests that wait for their response."""
-        return len(self._waiting_commit) + len(self._waiting_flush) + len(self._waiting_isr)
+        return len(self._waiting_commit) + len(self._waiting_isr)
 
     def append(
         self,
@@ -308,8 +306,8 @@ class Appender:
                 if have < wanted:
                     text = f"{have} replicas are in sync, min.insync.replicas is {wanted}; nothing was appended"
                     return AppendResult(ErrorCode.NOT_ENOUGH_REPLICAS, message=text)
-        elif not group.lease_valid():
-            return NOT_LEADER  # a response without a majority requires a valid lease
+        elif acks == 0 and not group.lease_valid():
+            return NOT_LEADER  # the refusal closes the connection, which is all that tells such a producer to look for the leader
         return None
 
     def _accept(
@@ -369,8 +367,7 @@ class Appender:
             self._context.check_retention(self.group.group_id)
         if acks == 0:
             return AppendResult(ErrorCode.NONE, base_offset, self._marks.log_start_offset, append_time_ms)
-        queue = self._waiting_commit if acks == -1 else self._waiting_flush
-        queue.add(WaitingAppend(next_offset, base_offset, append_time_ms, done))
+        self._waiting_commit.add(WaitingAppend(next_offset, base_offset, append_time_ms, done, acks == -1))
         return None
 
     def _check_large(self, size_bytes: int) -> None:
@@ -394,7 +391,7 @@ class Appender:
         append_time_ms = first.timestamp if self.config.log_append_time else -1
         if acks == 0 or last.last_offset < self._marks.high_watermark:
             return AppendResult(ErrorCode.NONE, first.base_offset, self._marks.log_start_offset, append_time_ms)
-        self._waiting_commit.add_retry(WaitingAppend(last.last_offset + 1, first.base_offset, append_time_ms, done))
+        self._waiting_commit.add_retry(WaitingAppend(last.last_offset + 1, first.base_offset, append_time_ms, done, acks == -1))
         return None
 
     def collect(self, max_bytes: int) -> Proposal | None:
@@ -432,8 +429,6 @@ class Appender:
         self.pending_bytes -= size
         self._context.pending_bytes_changed(-size)
         self._proposed_end = base_offset + count
-        if len(self._waiting_flush):
-            self._flush_bounds.append(self._proposed_end)
         return Proposal(EntryKind.DATA, chunks, size, crc, count)
 
     def _maybe_drop_refused(self) -> None:
@@ -442,11 +437,9 @@ class Appender:
             self._drop_refused(self.group.log.next_offset)
 
     def _drop_refused(self, end_offset: int) -> None:
-        dropped = [*self._waiting_commit.take_above(end_offset), *self._waiting_flush.take_above(end_offset)]
+        dropped = self._waiting_commit.take_above(end_offset)
         self._clear_pending()
         self._proposed_end = end_offset
-        while self._flush_bounds and self._flush_bounds[-1] > end_offset:
-            self._flush_bounds.pop()
         self._producers.rebuild_overlay(self._unapplied())
         for waiting in dropped:
             waiting.done(NOT_LEADER)
@@ -522,33 +515,17 @@ class Appender:
 
     def on_applied(self, index: int) -> None:
         """Send the responses that are due after the watermarks moved. `index`: the last applied entry."""
-        end_offset = self._marks.high_watermark
-        while self._flush_bounds and self._flush_bounds[0] <= end_offset:
-            del self._flush_bounds[0]
-        if not self.waiting:  # as on every follower
+        if not self._waiting_commit:  # as on every follower
             return
-        ready = self._waiting_commit.take(end_offset)
+        ready = self._waiting_commit.take(self._marks.high_watermark)
         if ready and self._needs_more_replicas(index):
-            self._waiting_isr.extend((index, waiting) for waiting in ready)
-            ready = []
-        ready += self._waiting_flush.take(end_offset)
+            self._waiting_isr.extend((index, waiting) for waiting in ready if waiting.needs_isr)
+            ready = [waiting for waiting in ready if not waiting.needs_isr]
         self._succeed(ready)
 
     def on_flushed(self) -> None:
-        """Send the responses of acks=1 requests whose records are on the leader's disk, while the lease is valid."""
-        if not self.leading:
-            return
+        """Count the leader's own fsync toward `min.insync.replicas`."""
         self._maybe_drop_refused()
-        if self._flush_bounds and self.group.lease_valid():
-            log = self.group.log
-            flushed = -1
-            while self._flush_bounds:
-                index = log.index_of_offset(self._flush_bounds[0] - 1)
-                if index is not None and index > log.flushed_index:
-                    break
-                flushed = self._flush_bounds.pop(0)
-            if flushed >= 0:
-                self._succeed(self._waiting_flush.take(flushed))
         if self._waiting_isr:
             self._settle_isr()
 
@@ -604,9 +581,8 @@ class Appender:
         self.leading = False
         self._gate.clear()
         never_proposed = self._pending[0].base_offset if self._pending else self._proposed_end
-        waiting = [*self._waiting_commit.take_all(), *self._waiting_flush.take_all(), *(item[1] for item in self._waiting_isr)]
+        waiting = [*self._waiting_commit.take_all(), *(item[1] for item in self._waiting_isr)]
         self._waiting_isr.clear()
-        self._flush_bounds.clear()
         self._expired = {}
         self._clear_pending()
         self._producers.forget_appended()

@@ -470,7 +470,6 @@ class Partition:
         self._waiters.wake()
 
     def on_flushed(self) -> None:
-        """Send acks=1 responses that are due after a flush."""
         self._appender.on_flushed()
 
     def on_progress(self) -> None:

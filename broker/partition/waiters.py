@@ -1,4 +1,4 @@
-"""Requests that wait for a partition: produce requests until their records are committed or flushed, fetches until there are new records.
+"""Requests that wait for a partition: produce requests until their records are committed, fetches until there are new records.
 
 Invariant: each callback is called exactly once, and only when the partition's state is consistent: the partition removes the completed ones first.
 The number of waiting appends is limited by the bytes in flight, because their records are not applied yet.
@@ -15,15 +15,26 @@ from broker.partition.api import AppendResult
 
 
 class WaitingAppend:
-    """A produce request. `next_offset`: after its last record. `base_offset` and `log_append_time_ms` are sent in the response."""
+    """A produce request. `next_offset`: after its last record. `base_offset` and `log_append_time_ms` are sent in the response.
 
-    __slots__ = ("base_offset", "done", "log_append_time_ms", "next_offset")
+    `needs_isr`: `min.insync.replicas` applies to it.
+    """
 
-    def __init__(self, next_offset: int, base_offset: int, log_append_time_ms: int, done: Callable[[AppendResult], None]) -> None:
+    __slots__ = ("base_offset", "done", "log_append_time_ms", "needs_isr", "next_offset")
+
+    def __init__(
+        self,
+        next_offset: int,
+        base_offset: int,
+        log_append_time_ms: int,
+        done: Callable[[AppendResult], None],
+        needs_isr: bool = True,
+    ) -> None:
         self.next_offset = next_offset
         self.base_offset = base_offset
         self.log_append_time_ms = log_append_time_ms
         self.done = done
+        self.needs_isr = needs_isr
 
 
 class AppendQueue:

@@ -156,6 +156,20 @@ def _acknowledged_when_the_leader_has_flushed() -> list[Patch]:
     return [(Appender, "on_flushed", on_flushed)]
 
 
+def _acks_1_answered_after_the_own_fsync() -> list[Patch]:
+    original = Appender.on_flushed
+
+    def on_flushed(appender: Appender) -> None:
+        original(appender)
+        log, queue = appender.group.log, appender._waiting_commit
+        if log.flushed_index == log.last_index:
+            early = [waiting for waiting in queue._ordered if not waiting.needs_isr and waiting.next_offset <= log.next_offset]
+            queue._ordered = [waiting for waiting in queue._ordered if waiting not in early]
+            appender._succeed(early)
+
+    return [(Appender, "on_flushed", on_flushed)]
+
+
 def _repeated_batch_answered_before_commit() -> list[Patch]:
     def answer(appender: Appender, originals: Any, acks: int, done: Any) -> AppendResult:
         return AppendResult(ErrorCode.NONE, originals[0].base_offset, 0, -1)
@@ -333,6 +347,9 @@ REPLICATION_MUTANTS = {
     "replication: serving before the no-op is applied": Mutant(_serving_before_the_no_op),
     "replication: acknowledged when the leader has flushed": Mutant(
         _acknowledged_when_the_leader_has_flushed, "StaleRead|LostWrite|OffsetMoved|AcknowledgedTwice"
+    ),
+    "replication: acks=1 is answered after the leader's fsync": Mutant(
+        _acks_1_answered_after_the_own_fsync, "StaleRead|LostWrite|OffsetMoved|AcknowledgedTwice"
     ),
     "replication: repeated batch answered before its original is committed": Mutant(_repeated_batch_answered_before_commit),
     "replication: duplicates are appended": Mutant(_duplicates_are_appended, "Duplicate", seed=1),

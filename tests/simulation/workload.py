@@ -185,7 +185,10 @@ class History:
 
 
 class Writer:
-    """One idempotent producer for one partition, with one batch at a time. `paused`: finish the current batch, then stop sending."""
+    """One idempotent producer for one partition, with one batch at a time. Every second one asks for acks=1, and is promised the same.
+
+    `paused`: finish the current batch, then stop sending.
+    """
 
     paddings = (0, 10, 200, 900)
 
@@ -193,6 +196,7 @@ class Writer:
         self.cluster, self.group_id, self.number = cluster, group_id, number
         self.history = cluster.workload.histories[group_id]
         self.producer_id = 1000 + number
+        self.acks = 1 if number % 2 else -1
         self.sequence = 0
         self.sent = 0
         self.target = cluster.random.choice(cluster.node_ids)
@@ -223,7 +227,7 @@ class Writer:
     def request(self) -> Callable[[Partition, Callable[[AppendResult], None]], None]:
         """The current request. It may arrive when the writer is at a later one."""
         batch = self.batch
-        return lambda partition, done: partition.append(memoryview(bytearray(batch)), -1, done)
+        return lambda partition, done: partition.append(memoryview(bytearray(batch)), self.acks, done)
 
     def pause_us(self) -> int:
         return self.cluster.random.randrange(100, self.cluster.pace_us)

@@ -44,7 +44,7 @@ def placements_of(image: MetadataImage, leaders: LeaderTable, default_min_insync
 class Service:
     """The service that clients get now. `silent`: the brokers that do not respond. `full`: those that refuse records for lack of space.
 
-    A write is one with acks=all, the default of clients.
+    A write is one with acks=all, the default of most clients.
     """
 
     placements: Mapping[Placement, int]

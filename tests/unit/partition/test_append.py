@@ -43,27 +43,13 @@ def test_acks_all_waits_for_commit_not_for_the_flush(leader: Replica) -> None:
     assert [a.error for a in answers] == [ErrorCode.NONE]
 
 
-def test_acks_1_waits_for_the_flush_of_the_leader(leader: Replica) -> None:
+def test_acks_1_waits_for_the_commit(leader: Replica) -> None:
     answers = leader.append(batch(), acks=1)
-    leader.partition.on_flushed()
-    assert answers == []
     leader.collect()
-    leader.partition.on_flushed()
-    assert answers == [], "the flush did not contain the entry"
     leader.flush()
+    assert answers == []
+    leader.commit()
     assert [(a.error, a.base_offset) for a in answers] == [(ErrorCode.NONE, 0)]
-    leader.commit()
-    assert len(answers) == 1
-
-
-def test_acks_1_without_a_lease_waits_for_commit(leader: Replica) -> None:
-    answers = leader.append(batch(), acks=1)
-    leader.collect()
-    leader.group.lease = False
-    leader.flush()
-    assert answers == []
-    leader.commit()
-    assert [a.error for a in answers] == [ErrorCode.NONE]
 
 
 def test_acks_0_responds_at_once(leader: Replica) -> None:
@@ -205,9 +191,10 @@ def test_refused_proposal_returns_not_leader(leader: Replica) -> None:
     assert leader.partition.high_watermark == 4
 
 
-def test_acks_1_requires_a_lease(leader: Replica) -> None:
+def test_only_acks_0_requires_a_lease(leader: Replica) -> None:
     leader.group.lease = False
-    assert leader.append(batch(), acks=1)[0].error is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert leader.append(batch(), acks=0)[0].error is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert leader.append(batch(), acks=1) == []
     assert leader.append(batch(), acks=-1) == []
 
 
@@ -242,6 +229,19 @@ class TestMinInsyncReplicas:
         replica.partition.on_progress()
         assert replica.append(batch())[0].error is ErrorCode.NOT_ENOUGH_REPLICAS
         assert replica.append(batch(), acks=1) == [], "does not apply to acks=1"
+
+    def test_only_acks_all_waits_for_more_than_a_majority(self):
+        replica = self.three(3)
+        for_all, for_one = replica.append(batch()), replica.append(idempotent(0), acks=1)
+        retry = replica.append(idempotent(0), acks=1)
+        replica.collect()
+        replica.flush()
+        replica.group.match[2] = replica.group.log.last_index
+        replica.commit()
+        assert (for_all, [one.base_offset for one in for_one + retry]) == ([], [1, 1])
+        replica.group.match[3] = replica.group.log.last_index
+        replica.partition.on_progress()
+        assert [one.base_offset for one in for_all] == [0]
 
     def test_a_replica_that_catches_up_counts_at_once(self):
         replica = self.three(2)

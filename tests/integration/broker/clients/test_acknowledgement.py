@@ -50,11 +50,11 @@ def overtakes_slow_disks(producer: Producer, topic: str) -> bool:
 
 
 @pytest.mark.smoke
-@pytest.mark.parametrize("slow_leader", [False, True])
-def test_no_acknowledgement_before_a_majority_has_fsynced(cluster: ProcessCluster, slow_leader: bool) -> None:
-    topic = make_topic(cluster, f"majority-slow-{slow_leader}")
+@pytest.mark.parametrize(("acks", "slow_leader"), [("all", False), ("1", False), ("all", True)])
+def test_no_acknowledgement_before_a_majority_has_fsynced(cluster: ProcessCluster, acks: str, slow_leader: bool) -> None:
+    topic = make_topic(cluster, f"majority-{acks}-slow-{slow_leader}")
     leader, followers = leader_and_followers(cluster, topic)
-    producer = producer_of(cluster)
+    producer = producer_of(cluster, **{"acks": acks, "enable.idempotence": acks == "all"})
     produce(producer, topic, [b"warm"] * 3)
     delay(cluster, [leader, followers[0]] if slow_leader else followers)
     times = [seconds_to_produce(producer, topic) for _ in range(5)]
@@ -72,18 +72,6 @@ def test_one_slow_disk_does_not_delay_acknowledgements(cluster: ProcessCluster, 
     if slow_leader:
         wait_until("another leader", lambda: seconds_to_produce(producer, topic) and cluster.wait_leader(topic) != leader)
         assert "disk_limping" in cluster.nodes[leader].get("/health")[1]
-
-
-def test_acks_1_waits_for_a_disk_but_not_for_the_followers(cluster: ProcessCluster) -> None:
-    """The leader's own fsync is enough. An fsync of the other two is enough, too, because it is a stronger guarantee."""
-    topic = make_topic(cluster, "acks-1")
-    _, followers = leader_and_followers(cluster, topic)
-    producer = producer_of(cluster, **{"acks": "1", "enable.idempotence": False})
-    produce(producer, topic, [b"warm"] * 3)
-    delay(cluster, followers)
-    wait_until("acknowledgements without the followers", lambda: overtakes_slow_disks(producer, topic))
-    delay(cluster, list(cluster.nodes))
-    assert min(seconds_to_produce(producer, topic) for _ in range(3)) >= DELAY_MS / 1000
 
 
 def has_full_disk(node: NodeProcess) -> bool:
