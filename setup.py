@@ -92,6 +92,7 @@ COMPILED = (
     "raft/backlog",
     "raft/calls",
     "raft/catching_up",
+    "raft/confirmations",
     "raft/context",
     "raft/driver",
     "raft/elections",

@@ -153,6 +153,19 @@ class ReplicaStatus(NamedTuple):
     responds: bool = True  # False: its node has not responded for two election timeouts
 
 
+class Leases(Protocol):
+    """The leases of all groups that a node leads. They are *confirmed* when each that is valid rests on heartbeats sent after a mark."""
+
+    def mark(self) -> int:
+        """Return the mark of a request that arrives now."""
+
+    def is_confirmed(self, mark: int) -> bool:
+        """Whether the leases are known to be confirmed, without waiting."""
+
+    def confirm(self, mark: int, done: Callable[[], None]) -> None:
+        """Call `done` when the leases are confirmed: now, after a round trip, or at the latest when the doubtful ones have ended."""
+
+
 class Group(Protocol):
     """The interface of a group for its state machine and for request handlers."""
 
@@ -177,12 +190,15 @@ class Group(Protocol):
         """The state machine has something to propose: the driver calls `collect` before the next flush."""
 
     def lease_valid(self) -> bool:
-        """Whether a majority has confirmed our leadership so recently that no other replica can lead. Check it when you send the response."""
+        """Whether a majority has confirmed our leadership within the lease time. Check it when you send the response.
+
+        Another replica may lead even so, if this node's port looks closed to it. `read_index` and `Leases` exclude that.
+        """
 
     def read_index(self, done: Callable[[int], None]) -> None:
-        """Linearizable read: `done(index)` when a majority has confirmed our leadership after this call and `index` is applied.
+        """Call `done(commit index)` when a majority has confirmed our leadership after this call.
 
-        `done(-1)` if this replica does not lead.
+        `done(-1)` if this replica does not lead, or has no lease.
         """
 
     def follows_leader(self) -> bool:

@@ -23,7 +23,6 @@ class Context:
     dirty: the state machine has something to propose.
     commit_to_send: led groups; some followers have not been sent the newest commit index.
     unsettled: led groups; a connected follower is not replicating.
-    confirming: led groups; reads wait for a confirmation of leadership.
     electing: partitions with a running election, and its start time; oldest first.
     active: groups of the turns since `take_active`, for periodic work outside the driver.
     uncommitted_bytes, uncommitted_entries: the sum of `RaftGroup.uncommitted` over all groups. uncommitted_groups: those that have any.
@@ -48,7 +47,6 @@ class Context:
         self.dirty: list[GroupId] = []
         self.commit_to_send: dict[GroupId, None] = {}
         self.unsettled: dict[GroupId, None] = {}
-        self.confirming: dict[GroupId, None] = {}
         self.electing: dict[GroupId, int] = {}
         self.active: dict[GroupId, None] = {}
         self.beats_wanted: dict[int, None] = {}  # nodes that get a heartbeat in the next turn
@@ -96,7 +94,6 @@ class Context:
         """Remove the group from the tables of led groups."""
         self.commit_to_send.pop(group, None)
         self.unsettled.pop(group, None)
-        self.confirming.pop(group, None)
 
     def forget(self, group: GroupId) -> None:
         """Remove a closed group."""

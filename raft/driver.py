@@ -20,13 +20,14 @@ from raft.backlog import Backlog
 from raft.calls import Calls
 from raft.catching_up import CatchingUp
 from raft.closed_machine import ClosedMachine
+from raft.confirmations import Confirmations
 from raft.context import Context
 from raft.core.core import CoreLimits, RaftCore, Role
 from raft.declining import Declining
 from raft.elections import Elections
 from raft.flushing import Flushing
 from raft.group import GroupOwner, RaftGroup
-from raft.peer import FEW_PEERS, NEVER, Timing
+from raft.peer import FEW_PEERS, Timing
 from raft.post import Post
 from raft.receiving import Receiving
 from raft.sessions import Sessions
@@ -109,7 +110,10 @@ class Driver:
         self._sessions = Sessions(context, self.groups, self.post, self.elections, self._backlog, world.network, events)
         declining = Declining(context, self.groups, store, self.post, settings.essential_topics)
         self.calls = Calls(context)
-        receiving = Receiving(context, identity.cluster_id, self.groups, self.post, self.elections, events, store, declining, self.calls)
+        self.confirmations = Confirmations(context, self.groups, self.post)
+        receiving = Receiving(
+            context, identity.cluster_id, self.groups, self.post, self.elections, events, store, declining, self.calls, self.confirmations
+        )
         self.ask = receiving.ask
         # Methods of `raft.api.NetworkHandler`, bound directly to save a call per message.
         self.on_request: Callable[[int, Lane, memoryview], None] = receiving.on_request
@@ -147,7 +151,7 @@ class Driver:
             group_log.save_hard_state(group_log.last_term, 0)
         applied = machine.restore(group_log.applied_state)
         core = RaftCore(replica, group_log, self._settings.limits, applied)
-        group = RaftGroup(self.context, group_log, core, machine, owner, applied, self.elections.quarantine)
+        group = RaftGroup(self.context, self.confirmations, group_log, core, machine, owner, applied, self.elections.quarantine)
         self.groups[group.group_id] = group
         group_log.capture_state = machine.capture
         if not group.fresh:
@@ -184,7 +188,7 @@ class Driver:
         A lease rests on the promises of peers, which all groups share. So one call replaces a check of each group.
         """
         oldest_ms = self.clock.now_ms() - self._timing.lease
-        promising = [node for node, peer in self.peers.items() if peer.acked_ms != NEVER and peer.acked_ms + peer.lease_extra_ms > oldest_ms]
+        promising = [node for node, peer in self.peers.items() if peer.promises_after(oldest_ms)]
         if promising != self._promising:
             self._promising = promising
             self.context.lease_version += 1

@@ -149,7 +149,10 @@ class Elections:
             peer.answers[Lane.CONTROL].append((group.group_id, notice))
 
     def peer_refused(self, peer: Peer) -> None:
-        """The peer's process has ended: groups that it led campaign after a short timeout. If the peer is alive after all, the pre-vote fails."""
+        """The peer's port is closed: groups that it led campaign after a short timeout, although their leases may still run.
+
+        Usually its process has ended. If a firewall has closed the port, `raft.confirmations` keeps the peer from giving stale answers.
+        """
         peer.refused = True
         peer.slack.ms = 0
         self._orphan_followers(peer, True)

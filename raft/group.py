@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Protocol
 
 from chronik._base.errors import DamageError, check
-from raft.api import ReplicaStatus, StateMachine
+from raft.api import Leases, ReplicaStatus, StateMachine
 from raft.context import Context
 from raft.core.core import RaftCore, Role
 from raft.core.membership import superseded, voter_nodes
@@ -53,6 +53,7 @@ class RaftGroup:
 
     __slots__ = (
         "_context",
+        "_leases",
         "_on_damage",
         "applied_index",
         "armed_ms",
@@ -85,7 +86,6 @@ class RaftGroup:
         "progress_moved",
         "promised_until_ms",
         "reading",
-        "reads_waiting",
         "serving",
         "term_required",
         "throttled",
@@ -96,6 +96,7 @@ class RaftGroup:
     def __init__(
         self,
         context: Context,
+        leases: Leases,
         log_: GroupLog,
         core: RaftCore,
         machine: StateMachine,
@@ -105,6 +106,7 @@ class RaftGroup:
     ) -> None:
         """`on_damage` is called when reading finds damaged files."""
         self._context = context
+        self._leases = leases
         self._on_damage = on_damage
         self.owner = owner
         self.group_id: GroupId = log_.group_id
@@ -136,7 +138,6 @@ class RaftGroup:
         self.term_required = 0  # see `Elections.require_term`
         self.conflict_term = 0  # the newest term whose leader was logged as outdated
         self.progress_moved = False
-        self.reads_waiting: list[tuple[int, int, Callable[[int], None]]] = []  # ReadIndex: (asked at ms, index, done)
         self.at_end: dict[int, Reached] = {}  # by replica
         self.throttled: Mapping[int, Sequence[RateLimit]] = {}  # see `throttle`
         self.known_role = core.role  # role, term and leader as last reported to state machine and owner
@@ -221,16 +222,13 @@ class RaftGroup:
         if not self.serving:
             done(-1)
             return
-        self.reads_waiting.append((self._context.clock.now_ms(), self.core.commit_index, done))
-        self.confirm_leadership()
+        term, index = self.core.term, self.core.commit_index
 
-    def confirm_leadership(self) -> None:
-        """Reads are waiting: send heartbeats in the next turn instead of at the next interval."""
-        context = self._context
-        context.confirming[self.group_id] = None
-        for replica in self.core.progress:
-            context.beats_wanted[node_of(replica)] = None
-        self.touch()
+        def confirmed() -> None:
+            still_leads = self.core.term == term and self.lease_valid()
+            done(index if still_leads else -1)
+
+        self._leases.confirm(self._leases.mark(), confirmed)
 
     def is_replicated(self, gone: Set[int]) -> bool:
         """Leader: whether every member holds all entries, except those on the nodes `gone`."""
@@ -377,13 +375,6 @@ class RaftGroup:
             self.membership_done = None
             done(False)
 
-    def abandon(self) -> None:
-        """Leadership is lost: fail waiting ReadIndex requests and a running membership change."""
-        waiting, self.reads_waiting = self.reads_waiting, []
-        self.abandon_membership_change()
-        for _, _, done in waiting:
-            done(-1)
-
     # -- snapshots ------------------------------------------------------------------------------------------------
 
     def install_snapshot(self, index: int, term: int, configuration: bytes, next_offset: int, data: bytes) -> bool:
@@ -412,13 +403,11 @@ class RaftGroup:
     # -- committed entries ----------------------------------------------------------------------------------------
 
     def advance(self) -> None:
-        """Apply committed entries, then complete the requests that waited for them."""
+        """Note the progress of the followers, and apply committed entries."""
         if self.progress_moved:
             self.note_progress()
         if self.applied_index < self.core.commit_index or not self.serving:
             self.apply_committed()
-        if self.reads_waiting:
-            self.answer_reads()
 
     def apply_committed(self) -> None:
         """Apply committed entries, as many as the state machine takes in one turn. Those that are no longer in memory are read from disk first."""
@@ -516,18 +505,6 @@ class RaftGroup:
                     self.throttle({other: limits for other, limits in self.throttled.items() if other != replica})
         self.machine.on_progress()
 
-    def answer_reads(self) -> None:
-        """Complete the ReadIndex requests that arrived before the newest confirmation of our leadership."""
-        contact_ms = self.quorum_contact_ms(self._context.clock.now_ms())
-        if contact_ms != NEVER:
-            ready = [r for r in self.reads_waiting if r[0] <= contact_ms and r[1] <= self.applied_index]
-            if ready:
-                self.reads_waiting = [r for r in self.reads_waiting if not (r[0] <= contact_ms and r[1] <= self.applied_index)]
-                for _, index, done in ready:
-                    done(index)
-        if not self.reads_waiting:
-            self._context.confirming.pop(self.group_id, None)
-
     def forget_uncommitted(self, index: int) -> None:
         """Stop counting entries up to `index` as uncommitted, because they are committed."""
         uncommitted = self.uncommitted
@@ -557,7 +534,7 @@ class RaftGroup:
         self.uncommitted.clear()  # the next leader decides their outcome
         if was_serving:
             self.machine.on_leadership(False)
-        self.abandon()
+        self.abandon_membership_change()
 
     def is_voter(self) -> bool:
         membership = self.core.membership

@@ -74,6 +74,7 @@ class Peer:
     __slots__ = (
         "_checked_data",
         "_storing_ms",
+        "acked_beat",
         "acked_ms",
         "agreed",
         "answers",
@@ -135,10 +136,11 @@ class Peer:
         self.open_call_bytes = 0  # our calls that have no reply yet
         self.call_responses: list[Call] = []
         self.control_session = 0  # changes when the peer's control session begins or ends
-        self.beat = 0
-        self.beat_ms = NEVER  # when it was sent
+        self.beat = 0  # number of the last heartbeat to it
+        self.beat_ms = NEVER  # when that was sent
         self.beats: deque[tuple[int, int]] = deque(maxlen=BEATS_REMEMBERED)
         self.beat_to_answer = 0
+        self.acked_beat = NEVER  # number of the newest heartbeat that it has responded to
         self.acked_ms = NEVER
         self.lease_extra_ms = 0  # what the peer has promised with that response (`raft.promises`)
         self.promise_ms = 0  # what we promise with the response to `beat_to_answer`
@@ -183,18 +185,22 @@ class Peer:
         """An event loop moves at most one message of a session per turn. If heartbeats were sent faster, their queue would grow without end."""
         return BEATS_PER_DELAY * (now_ms - self.beat_ms) >= self.delay_ms(now_ms)
 
-    def next_beat(self, now_ms: int) -> int:
-        """Return the number of a new heartbeat."""
-        self.beat += 1
+    def promises_after(self, sent_ms: int) -> bool:
+        """Whether its last response upholds a lease for longer than one to a heartbeat of `sent_ms` would."""
+        return self.acked_ms != NEVER and self.acked_ms + self.lease_extra_ms > sent_ms
+
+    def beat_sent(self, number: int, now_ms: int) -> None:
+        self.beat = number
         self.beat_ms = now_ms
-        self.beats.append((self.beat, now_ms))
-        return self.beat
+        self.beats.append((number, now_ms))
 
     def beat_answered(self, number: int, now_ms: int, promise_ms: int = 0) -> None:
         """The peer has responded to heartbeat `number`: record when it was sent. Numbers of earlier sessions are ignored."""
         beats = self.beats
         while beats and beats[0][0] <= number:
             found, sent_ms = beats.popleft()
+            if found == number:
+                self.acked_beat = number
             if found == number and sent_ms > self.acked_ms:
                 self.acked_ms = self.responded_ms = sent_ms
                 self.lease_extra_ms = promise_ms

@@ -68,6 +68,7 @@ class Post:
         self.peers = context.peers
         self.network = network
         self.clock = context.clock
+        self.last_beat = 0  # the heartbeats to all peers are numbered together
         self.max_message_bytes = max_message_bytes
         self.max_waiting_bytes = max_waiting_bytes
         self.append_dropped = append_dropped
@@ -209,7 +210,9 @@ class Post:
         if len(news) > MESSAGES_MAX:
             peer.news = dict(islice(news.items(), MESSAGES_MAX, None))
             news = dict(islice(news.items(), MESSAGES_MAX))
-        batch.beat = peer.next_beat(self.clock.now_ms())
+        self.last_beat += 1
+        batch.beat = self.last_beat
+        peer.beat_sent(batch.beat, self.clock.now_ms())
         batch.news = list(news.values())
         batch.flushed_number = self._store.flushed_number
         self._send_batch(peer, Lane.CONTROL, batch)

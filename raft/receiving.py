@@ -10,6 +10,7 @@ from chronik._base.errors import ConflictError
 from raft import log_messages
 from raft.api import DriverEvents, Lane
 from raft.calls import Calls
+from raft.confirmations import Confirmations
 from raft.context import Context
 from raft.core.core import Role
 from raft.core.message import Message, MessageType
@@ -48,6 +49,7 @@ class Receiving:
         store: WalStore,
         declining: Declining,
         calls: Calls,
+        confirmations: Confirmations,
     ) -> None:
         self._context = context
         self._cluster_id = cluster_id
@@ -58,6 +60,7 @@ class Receiving:
         self._store = store
         self._declining = declining
         self._calls = calls
+        self._confirmations = confirmations
 
     def on_request(self, node: int, lane: Lane, data: memoryview) -> None:
         """A message on the session that the peer opened. Raises WireError if it is not a valid message of this peer."""
@@ -110,10 +113,7 @@ class Receiving:
                     self._step_answer(group, peer, message)
             if lane == Lane.CONTROL and batch.beat:
                 self._elections.answered(peer, batch.beat, batch.echo)
-                for group_id in list(context.confirming):
-                    group = self._groups.get(group_id)
-                    if group is not None:
-                        group.answer_reads()
+                self._confirmations.on_answer()
             elif batch.beat:
                 self._data_acked(peer, batch.beat)
             if batch.calls and lane == Lane.CONTROL:
@@ -242,7 +242,5 @@ class Receiving:
                 # It no longer follows us, perhaps because its files are damaged: reset its match index until it acknowledges again.
                 core.peer_reset(message.sender)
                 self._context.unsettled[group.group_id] = None
-        elif peer.agreed.get(group.group_id) != core.term:
+        else:
             peer.agreed[group.group_id] = core.term
-            if group.reads_waiting:
-                group.confirm_leadership()

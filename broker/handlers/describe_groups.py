@@ -73,6 +73,7 @@ API = Api(
     versions=(0, 6),
     rights=Rule(each=[Each("groups", "groups", Need(Operation.DESCRIBE, Resource.GROUP))]),
     handler=replying(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(("groups",), ("groups",), expanding=(("groups",), 1))],
 )

@@ -78,6 +78,7 @@ API = Api(
     versions=(0, 0),
     rights=Rule(each=each_topic(Operation.READ)),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(("topics", "partition_indexes"), PARTITIONS, expanding=(("topics", "partition_indexes"), 1))],
 )

@@ -111,6 +111,7 @@ API = Api(
     versions=(0, 1),
     rights=Rule(each=[Each("groups", "groups", Need(Operation.DESCRIBE, Resource.GROUP, "group_id"))], text="DESCRIBE on each group and each topic"),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(("groups",), ("groups",), expanding=(("groups",), 1))],
 )

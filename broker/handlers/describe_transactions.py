@@ -69,6 +69,7 @@ API = Api(
         each=[Each("transactional_ids", "transaction_states", Need(Operation.DESCRIBE, Resource.TRANSACTIONAL_ID))], show=_transaction_topics
     ),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(("transactional_ids",), ("transaction_states",), expanding=(("transactional_ids",), 1))],
 )

@@ -5,6 +5,9 @@ leader · v13 topic ids (KIP-516) · v15 replica state as a tag · v16 endpoints
 their replica ids are ignored. A client that names its rack may read from a follower, and so may a debugging tool (`broker.serving.nearest`).
 
 Each request has a session (`broker.serving.fetch_sessions`), and reads only the partitions that are due in it (`broker.serving.fetch_pass`).
+
+Records are committed, so a former leader returns no wrong ones. But its log may end too early. So these wait until the leases are confirmed
+(`raft.confirmations`): the first request of a session, one that does not want to wait, and a response without records or with OFFSET_OUT_OF_RANGE.
 """
 
 from __future__ import annotations
@@ -118,7 +121,12 @@ class _PendingFetch:
         "_bytes_min",
         "_floor_bytes",
         "_has_changed",
+        "_is_confirmed",
+        "_is_confirming",
         "_is_expired",
+        "_lease_version",
+        "_leases",
+        "_mark",
         "_nearest",
         "_pass",
         "_read_committed",
@@ -147,18 +155,30 @@ class _PendingFetch:
         """The running pass, or the last one if it has found nothing."""
         self._has_changed = False
         """Whether it was woken since the last pass began."""
+        self._leases = services.broker.partitions.leases
+        self._mark = self._leases.mark()
+        self._is_confirming = False
+        self._is_confirmed = False
+        """Whether the leases were confirmed before the last pass began."""
+        self._lease_version = 0
+        """That of the last pass."""
         self._slot: Slot | None = None
         self.sample: Sample | None = None
 
     def start(self) -> None:
         self._request.on_end = self._cancel
         self._session.fetch = self
-        self._read()
+        asks_for_the_end = self._is_expired or self._bytes_min <= 0 or self._session.is_unread
+        if asks_for_the_end and not self._leases.is_confirmed(self._mark):
+            self._confirm()
+        else:
+            self._read()
 
     def _read(self) -> None:
         if self.sample is not None:
             self.sample.reached("wait")
         self._has_changed = False
+        self._lease_version = self._services.broker.partitions.lease_version()
         self._session.check_terms(self._terms())
         started = FetchPass(self._services, self._request, list(self._session.due), self._read_committed, self._nearest, self._end_pass)
         self._pass = started
@@ -174,7 +194,7 @@ class _PendingFetch:
             self._read_committed,
             authorizer.version,
             authorizer.rights(request.connection),
-            self._services.broker.partitions.lease_version(),
+            self._lease_version,
             None if self._nearest is None else self._nearest.terms(),
         )
 
@@ -183,12 +203,12 @@ class _PendingFetch:
         if found is None or self._request.done:
             return
         if found.size >= self._bytes_min or found.is_urgent or self._is_expired or not self._session.size:
-            self._respond(found)
+            self._conclude(found)
         elif found.size and found.was_cut and found.allowed_bytes < self._bytes_max:
             self._floor_bytes = max(2 * found.allowed_bytes, self._bytes_min + GRANTED_BYTES)  # it was too little for `min_bytes`
             self._read()
         elif not self._services.sessions.may_wait(self._session):
-            self._respond(found, 0 if found.size else min(self._wait_ms, NO_ROOM_MS))
+            self._conclude(found, 0 if found.size else min(self._wait_ms, NO_ROOM_MS))
         else:
             self._wait(found)
 
@@ -220,7 +240,7 @@ class _PendingFetch:
 
     def _resume(self) -> None:
         last = self._pass
-        if self._session.fetch is not self or (last is not None and last.is_running):
+        if self._session.fetch is not self or self._is_confirming or (last is not None and last.is_running):
             return
         try:
             if last is None or self._has_changed:
@@ -228,9 +248,33 @@ class _PendingFetch:
             elif self._is_expired:
                 if self.sample is not None:
                     self.sample.reached("wait")
-                self._respond(last)
+                self._conclude(last)
         except Exception as error:  # noqa: BLE001 - logged by `fail`, which responds
             self._request.fail(error)
+
+    # Confirmation
+
+    def _conclude(self, found: FetchPass, delay_ms: int = 0) -> None:
+        """Respond, unless a former leader would give a stale answer. Then read again when the leases are confirmed."""
+        if self._is_confirmed or not _tells_the_end(found) or self._is_current():
+            self._respond(found, delay_ms)
+        else:
+            self._confirm()
+
+    def _is_current(self) -> bool:
+        """Whether regular heartbeats have confirmed the leases of the last pass, as they do during a wait."""
+        has_same_leases = not self._has_changed and self._lease_version == self._services.broker.partitions.lease_version()
+        return has_same_leases and self._leases.is_confirmed(self._mark)
+
+    def _confirm(self) -> None:
+        self._pass = None
+        self._is_confirming = True
+        self._leases.confirm(self._mark, self._on_confirmed)
+
+    def _on_confirmed(self) -> None:
+        self._is_confirming = False
+        self._is_confirmed = True
+        self._resume_soon()
 
     # The end
 
@@ -329,6 +373,13 @@ class _PendingFetch:
             leader=leader,
             preferred_replica=back,
         )
+
+
+def _tells_the_end(found: FetchPass) -> bool:
+    """Whether the client would conclude that there are no further records."""
+    if not found.size:
+        return True
+    return found.is_urgent and any(result.error == ErrorCode.OFFSET_OUT_OF_RANGE for result in found.results)
 
 
 def _add(topics: Topics, topic: TopicKey, result: FetchedPartition | bytes) -> None:

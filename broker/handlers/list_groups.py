@@ -58,5 +58,6 @@ API = Api(
     versions=(0, 5),
     rights=in_handler("DESCRIBE on the cluster or each group; others are hidden"),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
 )

@@ -130,6 +130,7 @@ API = Api(
     versions=(1, 11),
     rights=Rule(each=each_topic(Operation.DESCRIBE)),
     handler=replying(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(PARTITIONS, PARTITIONS, elements=100)],
 )

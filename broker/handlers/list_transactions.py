@@ -76,5 +76,6 @@ API = Api(
     versions=(0, 2),
     rights=in_handler("DESCRIBE on each transactional id; others are hidden"),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
 )

@@ -177,6 +177,7 @@ API = Api(
     versions=(1, 10),
     rights=Rule(limit=_offset_groups, show=_offsets, text="DESCRIBE on each group; DESCRIBE on each topic"),
     handler=replying(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[
         Split(("groups", "topics", "partition_indexes"), ("groups", "topics", "partitions"), expanding=(("groups",), 1), since=8),

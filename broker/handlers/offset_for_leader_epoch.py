@@ -56,6 +56,7 @@ API = Api(
     versions=(2, 4),
     rights=Rule(any_of=[Need(Operation.CLUSTER_ACTION, Resource.CLUSTER)], each=each_topic(Operation.DESCRIBE, field="topic")),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(PARTITIONS, PARTITIONS)],
 )

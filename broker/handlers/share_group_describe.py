@@ -81,6 +81,7 @@ API = Api(
     versions=(1, 1),
     rights=Rule(each=[Each("group_ids", "groups", Need(Operation.DESCRIBE, Resource.GROUP))], text="DESCRIBE on each group and on all of its topics"),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(("group_ids",), ("groups",), expanding=(("group_ids",), 1))],
 )

@@ -148,6 +148,7 @@ API = Api(
         each=[Each("group_ids", "groups", Need(Operation.DESCRIBE, Resource.GROUP))], text="DESCRIBE on each group and on the topics of its topology"
     ),
     handler=returning(handle),
+    reads_leaders=True,
     on_error=on_error,
     splits=[Split(("group_ids",), ("groups",), expanding=(("group_ids",), 1))],
 )

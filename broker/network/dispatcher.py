@@ -145,6 +145,19 @@ class Dispatcher:
         elif self.meter is not None and connection.charge_time is not None:
             connection.charge_time(elapsed_ns - (self.cpu.paused_ns(elapsed_ns, now_ns) if now_ns > self.cpu.due_ns else 0))
 
+    def handle_held(self, request: Request, handle: Handler) -> None:
+        """Handle a request that was held back, unless its client has disconnected. Never raises."""
+        if request.done:
+            return
+        start_ns = self._now_ns()
+        try:
+            coroutine = handle(request)
+            if coroutine is not None:
+                self.start(request, coroutine)
+        except Exception as error:  # noqa: BLE001 - every error becomes a response
+            self._respond_to_exception(request, error)
+        self._count_loop_time(request, self._now_ns() - start_ns)
+
     def start(self, request: Request, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine that ends `request`."""
         task = asyncio.get_running_loop().create_task(self.supervise(request, coroutine))
@@ -166,10 +179,13 @@ class Dispatcher:
 
     def _step_ended(self, request: Request, elapsed_ns: int) -> None:
         """A step of a handler's coroutine held the event loop for `elapsed_ns`."""
+        request.connection.used(elapsed_ns, self._now_ns(), request.route.administrative_steps)
+        self._count_loop_time(request, elapsed_ns)
+
+    def _count_loop_time(self, request: Request, elapsed_ns: int) -> None:
         stats = request.route.stats
         stats.loop_ns += elapsed_ns
         stats.loop_ns_max = max(stats.loop_ns_max, elapsed_ns)
-        request.connection.used(elapsed_ns, self._now_ns(), request.route.administrative_steps)
         if elapsed_ns > BUSY_NS:
             self._was_busy(request, elapsed_ns)
 

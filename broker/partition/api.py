@@ -17,6 +17,7 @@ from broker.partition.state import Command
 from broker.partition.verification import Then
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.control import Marker
+from raft.api import Leases
 from wal.api import READ_ENTRIES_MAX
 from wal.entry import Buffer, GroupId
 
@@ -197,6 +198,9 @@ class Partition(Protocol):
 
 
 class Partitions(Protocol):
+    @property
+    def leases(self) -> Leases: ...
+
     def get(self, topic: str, partition: int) -> Partition | None: ...
 
     def get_by_id(self, topic_id: bytes, partition: int) -> Partition | None: ...

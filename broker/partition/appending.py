@@ -70,6 +70,12 @@ _TOO_FEW_REPLICAS: Final = AppendResult(
 _TOO_MUCH_PENDING: Final = AppendResult(ErrorCode.REQUEST_TIMED_OUT, message="too many bytes are waiting to be written; nothing was appended, retry")
 _UNPREPARED: Final = AppendResult(ErrorCode.UNKNOWN_SERVER_ERROR)
 """Never sent: the records must pass the Preparer first."""
+_DEPEND_ON_EARLIER_BATCHES: Final = frozenset((ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.INVALID_TXN_STATE))
+"""Errors that producers treat as final, and that are wrong if another leader has the earlier batches."""
+
+
+def _refuse_if_leading(error: KafkaError, done: Callable[[AppendResult], None], read_index: int) -> None:
+    done(AppendResult(error.code, message=error.message) if read_index >= 0 else NOT_LEADER)
 
 
 class _Pending:
@@ -187,6 +193,9 @@ class Appender:
             except SequenceGapError:
                 result = _EARLIER_MISSING
             except KafkaError as error:
+                if error.code in _DEPEND_ON_EARLIER_BATCHES and acks != 0:
+                    self.group.read_index(partial(_refuse_if_leading, error, done))
+                    return
                 result = self._definite_error(error)
         if result is _UNPREPARED:
             self._preparer.enter(records, self.config, partial(self._append_prepared_request, acks, done, verification, is_resend))

@@ -28,6 +28,9 @@ class ObservedLog(Protocol):
     def leadership(self) -> tuple[bool, bool]:
         """Return (this broker leads the partition, it may respond without asking others: its no-op is applied and its lease is valid)."""
 
+    def read_index(self, done: Callable[[int], None]) -> None:
+        """See `raft.api.Group.read_index`."""
+
     def append_prepared(self, batches: Sequence[bytearray], done: Callable[[AppendResult], None]) -> None:
         """Append whole batches (base offset 0, with CRC), without the checks for client batches. Calls `done` once: NONE = committed and applied,
         REQUEST_TIMED_OUT = unknown, NOT_ENOUGH_REPLICAS_AFTER_APPEND after `stop_waiting_for_replicas`, any other code = not appended."""

@@ -653,6 +653,9 @@ class Partition:
         group = self._group
         return group.leader == self._context.node_id, self._appender.leading and group.serving and group.lease_valid()
 
+    def read_index(self, done: Callable[[int], None]) -> None:
+        self._group.read_index(done)
+
     def propose(self, command: Command | MakeCommand, done: CommandDone | None = None) -> None:
         """See `broker.partition.api.Partition.propose`."""
         self._commands.propose(command, done)

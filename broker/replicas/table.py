@@ -24,6 +24,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition, PartitionContext
 from broker.replicas.group_views import alive_nodes
 from broker.replicas.starts import LogStarts
+from raft.api import Leases
 from raft.core.core import Role
 from raft.core.membership import encode
 from raft.core.replica_id import node_of, replica_of
@@ -115,6 +116,10 @@ class Replicas:
 
     def get_by_id(self, topic_id: bytes, partition: int) -> Partition | None:
         return self.by_id.get(GroupId(topic_id + partition.to_bytes(4, "big", signed=True)))  # a client may ask for any number
+
+    @property
+    def leases(self) -> Leases:
+        return self.driver.confirmations
 
     def lease_version(self) -> int:
         return self.driver.lease_version()

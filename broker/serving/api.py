@@ -60,6 +60,8 @@ class Api(Generic[Body]):
     Logins must keep pace with TLS handshakes. Otherwise the clients of a crowd would give up after the node has done that work for them."""
     pipelined: bool = False
     """The next request of the connection is handled before this one has its response, if that request is pipelined too."""
+    reads_leaders: bool = False
+    """Its response shows the state of leaders or coordinators, so it waits until their leases are confirmed. Not for a pipelined API."""
     splits: Sequence[Split] = ()
     """Newest version first."""
     first_page: Callable[[Body], Body] | None = None

@@ -129,6 +129,11 @@ class FetchSession:
     def size(self) -> int:
         return len(self.partitions) if self.listed is None else len(self.listed)
 
+    @property
+    def is_unread(self) -> bool:
+        """Whether no request has read its partitions yet, or `forget_terms` has made it begin again."""
+        return not self._terms
+
     def replace(self, partitions: Sequence[FetchPartition]) -> None:
         """Apply a full request. A partition that it names twice is read twice."""
         self._request_number += 1

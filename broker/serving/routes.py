@@ -11,6 +11,7 @@ from broker.io.steps import Steps
 from broker.network.request import REQUEST_BYTES_MAX, Handler, Request, Route
 from broker.serving.api import ANY_SIZE, Api, Body
 from broker.serving.auditing import audited
+from broker.serving.confirming import handle_when_confirmed
 from broker.serving.large_requests import SPLIT_BYTES_MAX, LargeRequests
 from broker.serving.long_responses import Build
 from broker.serving.permissions import Access, Finish, Limited
@@ -32,6 +33,8 @@ def route_of(api: Api[Any], services: Services) -> Route:
     services.throttling.responses[api.key] = api.response
     if api.urgent_bytes != ANY_SIZE:
         handle = LargeRequests(services, api, handle).handle
+    if api.reads_leaders:
+        handle = partial(handle_when_confirmed, services, handle)
     has_steady_steps = api.steady and (bool(api.splits) or api.key == ApiKey.SASL_AUTHENTICATE)
     return Route(
         api.key,

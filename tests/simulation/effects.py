@@ -41,6 +41,10 @@ EFFECTS = {
         fetch_compared incremental_fetch log_start_moved leader_moved woken_by_records woken_by_NOT_LEADER_OR_FOLLOWER woken_by_OFFSET_OUT_OF_RANGE
         woken_by_TOPIC_AUTHORIZATION_FAILED woken_by_UNKNOWN_TOPIC_OR_PARTITION
     """,
+    "firewall": """
+        reject_incoming reject_incoming_drop_outgoing reject_both drop_both checked_ListOffsets checked_FirstFetch checked_EmptyFetch
+        checked_OffsetFetch checked_EndTxn
+    """,
     "pipelining": """
         five_in_flight stalled_over_5_s stalled_over_60_s request_timed_out throttled_response acknowledged_by_conclusion leader_moved
         coordinator_moved produce_NOT_ENOUGH_REPLICAS produce_NOT_LEADER_OR_FOLLOWER produce_KAFKA_STORAGE_ERROR produce_REQUEST_TIMED_OUT

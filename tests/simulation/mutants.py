@@ -19,6 +19,7 @@ from tests.simulation.backup.mutants import BACKUP_MUTANTS, HISTORY_MUTANTS, TIE
 from tests.simulation.backup.restore_mutants import LATER_MUTANTS, REPLACEMENT_MUTANTS, RESTORE_MUTANTS
 from tests.simulation.cleaning.mutants import CLEANING_MUTANTS, MARKER_MUTANTS
 from tests.simulation.coordinator_mutants import COORDINATOR_MUTANTS
+from tests.simulation.firewall.mutants import FIREWALL_MUTANTS
 from tests.simulation.group_mutants import CONSUMER_MUTANTS, STREAMS_MUTANTS
 from tests.simulation.jobs.limit_mutants import LIMIT_MUTANTS
 from tests.simulation.jobs.mutants import LETTER_MUTANTS, OPERATOR_MUTANTS, ORDER_MUTANTS, QUEUE_MUTANTS, START_MUTANTS
@@ -43,6 +44,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "older_disks": OLDER_DISK_MUTANTS,
     "pipelining": PIPELINING_MUTANTS,
     "wide": WIDE_MUTANTS,
+    "firewall": FIREWALL_MUTANTS,
     "queues": QUEUE_MUTANTS,
     "order": ORDER_MUTANTS,
     "limits": LIMIT_MUTANTS,

@@ -18,6 +18,7 @@ SHORT_RUNS = {
     "older_disks": (0, {"nodes": 3, "rounds": 1}),
     "pipelining": (4, _FEW_EVENTS),
     "wide": (4, _FEW_EVENTS),
+    "firewall": (0, _FEW_EVENTS),
     "queues": (4, _FEW_EVENTS),
     "order": (4, _FEW_EVENTS),
     "limits": (1, _FEW_EVENTS),

@@ -24,6 +24,7 @@ from tests.simulation.cleaning.workload import KeyValues
 from tests.simulation.cluster import Cluster
 from tests.simulation.consumers import Consuming
 from tests.simulation.coordinating import Coordinating
+from tests.simulation.firewall.workload import Firewall
 from tests.simulation.garbage import rare_collections
 from tests.simulation.jobs.cluster import QueueCluster
 from tests.simulation.jobs.letters import LetterCluster
@@ -64,6 +65,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "older_disks": OlderDisks,
     "pipelining": Pipelining,
     "wide": Wide,
+    "firewall": Firewall,
     "queues": QueueCluster,
     "order": OrderedCluster,
     "limits": LimitedCluster,

@@ -173,6 +173,7 @@ class SimNetwork:
         self.sessions: dict[tuple[int, int, Lane], Session] = {}  # by dialling node
         self.accepted: dict[tuple[int, int, Lane], Session] = {}  # by accepting node
         self.cuts: Counter[tuple[int, int]] = Counter()  # (from, to): bytes in this direction do not arrive
+        self.rejections: set[tuple[int, int]] = set()  # (from, to): the cut also answers with TCP resets
         self.delay_us = (100, 1500)
         self.answer_delay_us = 0
         self.loss = 0.0
@@ -184,6 +185,10 @@ class SimNetwork:
         """Keep one session to `peer` while both processes live."""
         clock, driver = dialler.clock, dialler.driver
 
+        def refused() -> None:
+            clock.run(lambda: driver.on_session_lost(peer, lane, True, True))
+            self.scheduler.at(self.scheduler.random.randrange(RECONNECT_US, 6 * RECONNECT_US), attempt)
+
         def attempt() -> None:
             if not clock.alive or (dialler.id, peer, lane) in self.sessions or not self.wants(dialler, peer):
                 return
@@ -191,13 +196,14 @@ class SimNetwork:
                 clock.run(attempt)
                 return
             target = self.nodes[peer]
-            if self.cuts[dialler.id, peer] or self.cuts[peer, dialler.id] or target.clock.stopped:
+            if (dialler.id, peer) in self.rejections:
+                refused()
+            elif self.cuts[dialler.id, peer] or self.cuts[peer, dialler.id] or target.clock.stopped:
                 self.scheduler.at(CONNECT_TIMEOUT_US, attempt)
             elif self.declines(dialler, target):
                 self.scheduler.at(RECONNECT_US, attempt)
             elif not target.up:
-                clock.run(lambda: driver.on_session_lost(peer, lane, True, True))
-                self.scheduler.at(self.scheduler.random.randrange(RECONNECT_US, 6 * RECONNECT_US), attempt)
+                refused()
             else:
                 self._connect(dialler, target, lane)
 
@@ -250,6 +256,26 @@ class SimNetwork:
             node = self.nodes[end.node]
             if side == 0 and node.clock is end.clock:
                 self.dial(node, other.node, session.lane)
+
+    def reject(self, sender: int, receiver: int) -> None:
+        """A firewall answers the sender's packets with TCP resets. The sender finds the port closed, and the receiver hears only silence."""
+        self.cuts[sender, receiver] += 1
+        self.counts["port_closed"] += 1
+        self.rejections.add((sender, receiver))
+        for table, side in ((self.sessions, 0), (self.accepted, 1)):
+            for session in list(table.values()):
+                if (session.ends[side].node, session.ends[1 - side].node) == (sender, receiver):
+                    session.broken = True
+                    self._tell(session, side)
+
+    def stop_rejecting(self, sender: int, receiver: int) -> None:
+        """The receiver now finds out that its sessions are gone."""
+        self.cuts[sender, receiver] -= 1
+        self.rejections.remove((sender, receiver))
+        for table, side in ((self.sessions, 0), (self.accepted, 1)):
+            for session in list(table.values()):
+                if session.broken and session.ends[side].node == receiver:
+                    self._tell(session, side)
 
     def node_died(self, node: int) -> None:
         """kill -9: the system closes the connections at once."""

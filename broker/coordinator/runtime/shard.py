@@ -209,6 +209,13 @@ class Shard:
             return _NO_ERROR
         return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if leads else ErrorCode.NOT_COORDINATOR
 
+    def confirm(self, done: Callable[[bool], None]) -> None:
+        """Call `done` with whether a majority has confirmed, after this call, that no other coordinator has taken over."""
+        if self._log is None:
+            done(False)
+        else:
+            self._log.read_index(lambda index: done(index >= 0))
+
     @property
     def leading(self) -> bool:
         """Whether this shard leads. `refusal` says whether it may respond."""

@@ -34,6 +34,15 @@ TICK_MS_MIN = 100
 TICK_MS_MAX = 1_000
 EXPIRY_INTERVAL_MS_MAX = 60_000
 ROOM_INTERVAL_MS = 5_000
+_RETRIED = frozenset(
+    (
+        ErrorCode.CONCURRENT_TRANSACTIONS,
+        ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+        ErrorCode.COORDINATOR_NOT_AVAILABLE,
+        ErrorCode.NOT_COORDINATOR,
+    )
+)
+"""Errors from which a client concludes nothing."""
 
 Run = Callable[[TransactionMachine, int], Outcome[Answer]]
 """(machine, new producer id or -1) -> outcome of the operation."""
@@ -159,12 +168,29 @@ class TransactionService:
         may_wait: bool = True,
         request_bytes: int = 0,
     ) -> None:
-        """Run an operation of a coordinator on this node. Errors are returned in the answer."""
+        """Run an operation of a coordinator on this node. Errors are returned in the answer.
+
+        Without records, no commit proves that this node still coordinates. The answer then waits for a majority to confirm it.
+        """
         try:
             machine = self.coordinators.machine(transactional_id)
         except KafkaError as error:
             done(Answer(error.code))
             return
+
+        has_records = False
+
+        def operation() -> Outcome[Answer]:
+            nonlocal has_records
+            outcome = run(machine, new_producer_id)
+            has_records = bool(outcome.records)
+            return outcome
+
+        def respond(answer: Answer) -> None:
+            if has_records or answer.error in _RETRIED:
+                done(answer)
+            else:
+                machine.shard.confirm(lambda is_confirmed: done(answer if is_confirmed else Answer(ErrorCode.NOT_COORDINATOR)))
 
         def finish(answer: Answer) -> None:
             known = machine.transactions.get(transactional_id)
@@ -172,13 +198,13 @@ class TransactionService:
                 again = partial(self._run, transactional_id, run, done, new_producer_id, False, request_bytes=request_bytes)
                 self._leader_of(machine).when_idle(transactional_id, MARKERS_WAIT_MS, again)
             else:
-                done(answer)
+                respond(answer)
 
         def failed(error: KafkaError) -> None:
             if isinstance(error, ProducerIdNeededError) and new_producer_id == NO_PRODUCER_ID:
                 self._parts.allocate(allocated)
             else:
-                done(Answer(error.code))
+                respond(Answer(error.code))
 
         def allocated(producer_id: int | None) -> None:
             if producer_id is None:
@@ -186,7 +212,7 @@ class TransactionService:
             else:
                 self._run(transactional_id, run, done, producer_id, may_wait, request_bytes=request_bytes)
 
-        machine.shard.submit(transactional_id, lambda: run(machine, new_producer_id), finish, failed, request_bytes=request_bytes)
+        machine.shard.submit(transactional_id, operation, finish, failed, request_bytes=request_bytes)
 
     def _leader_of(self, machine: TransactionMachine) -> Leader:
         return self._leaders[machine.shard.index]
@@ -235,7 +261,10 @@ class TransactionService:
             found.update({partition: machine.verify(transactional_id, producer, partition) for partition in partitions})
             return Outcome(Answer())
 
-        self._run(transactional_id, run, lambda answer: done(found or dict.fromkeys(partitions, answer.error)), request_bytes=request_bytes)
+        def finish(answer: Answer) -> None:
+            done(dict.fromkeys(partitions, answer.error) if answer.error else found)
+
+        self._run(transactional_id, run, finish, request_bytes=request_bytes)
 
     def end(
         self, transactional_id: str, producer: Producer, commit: bool, client_version: int, done: Callable[[Answer], None], request_bytes: int = 0

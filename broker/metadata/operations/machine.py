@@ -203,10 +203,15 @@ class MetadataMachine:
         self._queue.extendleft(operation for operation, _, _ in reversed(flight.operations))
 
     def _answer_unchanged(self, operations: list[tuple[PendingOperation, OperationResult, bool]]) -> None:
-        """Return results that need no record. They are based on the applied image, which is current only while the lease is valid."""
-        valid = self._group is not None and self._group.lease_valid()
-        for operation, result, _ in operations:
-            operation.done(result if valid else _NOT_CONTROLLER, self.image.version)
+        """Return results that need no record. They are based on the applied image, which is current only if no other node leads."""
+        version = self.image.version
+
+        def answer(index: int) -> None:
+            for operation, result, _ in operations:
+                operation.done(result if index >= 0 else _NOT_CONTROLLER, version)
+
+        if operations and self._group is not None:
+            self._group.read_index(answer)
 
     def apply(self, entries: Sequence[Entry]) -> None:
         old = self.image

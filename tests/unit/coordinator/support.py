@@ -87,6 +87,9 @@ class FakeLog:
         leads = self._cluster.leader == self._number
         return leads, leads and self._cluster.lease
 
+    def read_index(self, done) -> None:
+        done(0 if self.leadership()[1] else -1)
+
     def check_transaction(self, producer_id: int, epoch: int) -> None:
         if producer_id in self._cluster.fenced:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)

@@ -194,14 +194,40 @@ class FakePartition:
         return ErrorCode.NONE, min(leader_epoch, self.leader_epoch), self.log_end_offset
 
 
+class FakeLeases:
+    """Confirmed at once, or while `is_held` only by `release`."""
+
+    def __init__(self):
+        self.is_held = False
+        self._waiting = []
+
+    def mark(self):
+        return 0
+
+    def is_confirmed(self, mark):
+        return not self.is_held
+
+    def confirm(self, mark, done):
+        if self.is_held:
+            self._waiting.append(done)
+        else:
+            done()
+
+    def release(self):
+        self.is_held = False
+        while self._waiting:
+            self._waiting.pop(0)()
+
+
 class FakePartitions:
     def __init__(self) -> None:
         self.by_name: dict[tuple[str, int], FakePartition] = {}
         self.by_id: dict[tuple[bytes, int], FakePartition] = {}
-        self.leases = 0
+        self.leases = FakeLeases()
+        self.lost_leases = 0
 
     def lease_version(self) -> int:
-        return self.leases
+        return self.lost_leases
 
     def add(self, partition: FakePartition) -> None:
         self.by_name[(partition.topic, partition.index)] = partition

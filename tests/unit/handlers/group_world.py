@@ -40,6 +40,9 @@ class MemoryLog:
     def leadership(self) -> tuple[bool, bool]:
         return self.leads, self.leads and self.serves
 
+    def read_index(self, done) -> None:
+        done(0 if self.leadership()[1] else -1)
+
     def check_transaction(self, producer_id: int, epoch: int) -> None:
         """Accept all transactions."""
 

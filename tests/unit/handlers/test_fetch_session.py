@@ -65,7 +65,7 @@ def test_a_lease_that_may_have_ended_makes_the_next_request_read_all(world, wide
     client = world.client()
     client.call(request(*ALL), FetchResponse, 12)
     wide[3].leads = False
-    world.broker.partitions.leases += 1
+    world.broker.partitions.lost_leases += 1
     assert [index for _, index, error, _ in flat(client.call(request(*ALL), FetchResponse, 12)) if error] == [3]
 
 

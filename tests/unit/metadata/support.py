@@ -48,8 +48,8 @@ class FakeGroup:
     def mark_dirty(self) -> None:
         self.dirty += 1
 
-    def lease_valid(self) -> bool:
-        return self.lease
+    def read_index(self, done) -> None:
+        done(self.log.last_index if self.lease else -1)
 
 
 class Replica:

@@ -170,6 +170,7 @@ class FakeGroup:
         self.eager_commit = False
         self.dirty = False
         self.refusing = False
+        self.has_successor = False
         self.voters = voters
         self.match: dict[int, int] = dict.fromkeys(voters, 0)
         self.at_end: dict[int, int] = dict.fromkeys(voters, -1)
@@ -181,6 +182,9 @@ class FakeGroup:
 
     def lease_valid(self) -> bool:
         return self.serving and self.lease
+
+    def read_index(self, done) -> None:
+        done(self.log.last_index if self.lease_valid() and not self.has_successor else -1)
 
     def follows_leader(self) -> bool:
         return self.hears_leader and not self.serving

@@ -171,7 +171,9 @@ def test_no_definite_producer_errors_without_a_lease(leader: Replica) -> None:
     assert leader.produce(idempotent(0)).error is ErrorCode.NONE
     leader.append(idempotent(5))
     assert leader.produce(idempotent(5)).error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-    leader.group.lease = False
+    leader.group.has_successor = True
+    assert leader.produce(idempotent(5)).error is ErrorCode.NOT_LEADER_OR_FOLLOWER
+    leader.group.has_successor = leader.group.lease = False
     assert leader.produce(idempotent(5)).error is ErrorCode.NOT_LEADER_OR_FOLLOWER
 
 

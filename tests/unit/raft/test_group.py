@@ -78,7 +78,7 @@ class World:
         self.machine, self.driver = Machine(), Surroundings()
         driver: Any = self.driver
         self.context = Context(driver, driver, Timing(), lambda: None, driver.fatals.append)
-        self.group = RaftGroup(self.context, self.log, self.core, self.machine, Owner(), 0, lambda group, error: driver.damage.append(error))  # type: ignore[arg-type]
+        self.group = RaftGroup(self.context, None, self.log, self.core, self.machine, Owner(), 0, lambda group, error: driver.damage.append(error))  # type: ignore[arg-type]
 
     def follow(self, count: int, term: int = 1, commit: int = 0) -> None:
         """Receive `count` entries from leader 2, of which `commit` are committed."""

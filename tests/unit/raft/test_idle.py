@@ -14,9 +14,10 @@ from tests.unit.raft.stage import TIMING, Stage, follow
 
 def test_it_wakes_up_only_to_send_heartbeats(stage: Stage) -> None:
     follow(stage, 1_000)
-    timers, beats = stage.clock.timers_set, stage.driver.peers[2].beat
+    timers = stage.clock.timers_set
+    stage.network.sent.clear()
     follow(stage, 20 * TIMING.beat_interval)
-    assert stage.clock.timers_set - timers == stage.driver.peers[2].beat - beats == 10
+    assert stage.clock.timers_set - timers == len(stage.batches(3)) == 10
 
 
 @pytest.mark.parametrize("idle_ms", range(1_000, 1_160, 23))
