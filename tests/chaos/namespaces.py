@@ -23,7 +23,7 @@ _UNSHARE = ("unshare", *(("--user", "--map-root-user") if os.geteuid() else ()),
 
 def why_unusable() -> str:
     """Why this machine cannot make such networks, "" if it can."""
-    missing = [program for program in ("ip", "unshare", "mount") if shutil.which(program) is None]
+    missing = [program for program in ("ip", "nft", "unshare", "mount") if shutil.which(program) is None]
     if missing:
         return f"needs {', '.join(missing)}"
     if not os.access("/dev/net/tun", os.W_OK):
@@ -85,6 +85,11 @@ class Cuts:
         """Drop packets from a to b, for each (a, b)."""
         self._add({f"from {address(sender)} to {address(receiver)} blackhole" for sender, receiver in directions})
 
+    def reject(self, *directions: tuple[int, int]) -> None:
+        """Answer packets from a to b with TCP resets, for each (a, b)."""
+        rules = "".join(f"ip saddr {address(sender)} ip daddr {address(receiver)} reject with tcp reset; " for sender, receiver in directions)
+        _nft(f"table ip firewall {{ chain forward {{ type filter hook forward priority 0; {rules}}}; }}")
+
     def slow_down(self, *directions: tuple[int, int]) -> None:
         """Delay packets from a to b by DELAY_MS, for each (a, b)."""
         self._add({f"iif member-{sender} to {address(receiver)} table 1" for sender, receiver in directions})
@@ -92,6 +97,7 @@ class Cuts:
     def heal(self) -> None:
         self._change("del", self._rules)
         self._rules = set()
+        _nft("flush ruleset")
 
     def _add(self, rules: set[str]) -> None:
         self._change("add", rules - self._rules)
@@ -101,6 +107,11 @@ class Cuts:
         """Change all directions at the same time, as far as one process can."""
         lines = [f"rule {action} {rule}" for rule in rules]
         subprocess.run(("ip", "-n", _ROUTER, "-batch", "-"), input="\n".join(lines), text=True, check=True)
+
+
+def _nft(command: str) -> None:
+    """Change the firewall of the router."""
+    subprocess.run(("ip", "netns", "exec", _ROUTER, "nft", command), check=True)
 
 
 def _ip(*commands: str) -> None:

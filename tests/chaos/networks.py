@@ -1,7 +1,8 @@
 """`python -m tests.chaos.networks --rounds 32`: the network of three real nodes is cut or slowed down under load, in every way of `directions`.
 
 Each round cuts off the leader of a partition, heals the network, and waits until the cluster is healthy by itself. Reports how long a leader without
-a majority still serves, and the longest waits of a producer and of a consumer group. At the end every record is checked.
+a majority still serves, and the longest waits of a producer and of a consumer group. At the end every record is checked,
+also those of clients without settings (`tests.chaos.defaults`).
 Uses network namespaces where possible, otherwise proxies.
 """
 
@@ -33,13 +34,13 @@ from tests.chaos.history import check
 from tests.chaos.namespaces import CLIENT, Cuts
 from tests.chaos.proxies import Proxies
 from tests.chaos.run import CLIENT as SETTINGS
-from tests.chaos.run import TOPIC, Load, Tail, read_final
+from tests.chaos.run import TOPIC, Load, Tail, default_clients, read_final
 from tests.chaos.small_logs import wait_healthy
 from tests.support.processes import NodeProcess, ProcessCluster, wait_until
 
 NODES = 3
 PARTITIONS = 3
-KINDS = ("alone", "link", "deaf", "mute", "half link", "flapping", "flapping link", "gone", "slow", "slow link")
+KINDS = ("alone", "link", "deaf", "mute", "half link", "flapping", "flapping link", "gone", "slow", "slow link", "rejecting")
 WITHOUT_MAJORITY = ("alone", "deaf", "mute")
 """Kinds after which the leader has no majority, but can be asked."""
 CUT_SECONDS = 6.0
@@ -62,7 +63,7 @@ def directions(kind: str, victim: int, other: int) -> list[tuple[int, int]]:
             return sent + received
         case "gone":
             return [*sent, *received, (victim, CLIENT), (CLIENT, victim)]
-        case "deaf":
+        case "deaf" | "rejecting":
             return received
         case "mute":
             return sent
@@ -94,11 +95,16 @@ def longest_wait(times: dict[int, list[float]], start: float, end: float) -> flo
     return max(later - earlier for one in moments for earlier, later in itertools.pairwise(one))
 
 
-def is_served(connection: Connection, partition: int) -> bool:
-    """Whether a node responds to requests as the leader of a partition."""
+def end_offset(connection: Connection, partition: int) -> int:
+    """Return -1 unless the node responds as the leader of the partition."""
     asked = list_offsets.ListOffsetsPartition(partition_index=partition, timestamp=-1)
     request = list_offsets.ListOffsetsRequest(replica_id=-1, topics=[list_offsets.ListOffsetsTopic(name=TOPIC, partitions=[asked])])
-    return not connection.send(request, list_offsets.ListOffsetsResponse, 5).topics[0].partitions[0].error_code
+    result = connection.send(request, list_offsets.ListOffsetsResponse, 5).topics[0].partitions[0]
+    return -1 if result.error_code else result.offset
+
+
+def is_served(connection: Connection, partition: int) -> bool:
+    return end_offset(connection, partition) >= 0
 
 
 def seconds_served(cluster: ProcessCluster, victim: int, partition: int, cuts: Cuts | Proxies, cut: list[tuple[int, int]]) -> tuple[float, float]:
@@ -121,6 +127,21 @@ def seconds_served(cluster: ProcessCluster, victim: int, partition: int, cuts: C
                 replaced = time.monotonic() - start
             time.sleep(0.05)
     return served, replaced
+
+
+def check_no_stale_end(cluster: ProcessCluster, victim: int, partition: int, cuts: Cuts, cut: list[tuple[int, int]]) -> None:
+    """Close the leader's port to its followers, which then elect at once. It must tell no end below one that its successor has told."""
+    with ExitStack() as stack:
+        others = {number: stack.enter_context(Connection(node.host, node.kafka)) for number, node in cluster.nodes.items()}
+        connection = others.pop(victim)
+        cuts.reject(*cut)
+        end_s = time.monotonic() + CUT_SECONDS
+        while time.monotonic() < end_s:
+            newest = max(end_offset(other, partition) for other in others.values())
+            if newest >= 0:
+                told = end_offset(connection, partition)
+                assert not 0 <= told < newest, f"node {victim} tells the end {told} after {newest}"
+            time.sleep(0.02)
 
 
 def round_trip_ms(node: NodeProcess, other: int) -> int:
@@ -174,6 +195,8 @@ def one_round(cluster: ProcessCluster, cuts: Cuts | Proxies, kind: str, random: 
     slack = 0.0
     if kind in WITHOUT_MAJORITY:
         served, replaced = seconds_served(cluster, victim, partition, cuts, cut)
+    elif kind == "rejecting":
+        check_no_stale_end(cluster, victim, partition, cuts, cut)
     elif kind.startswith("slow"):
         cuts.slow_down(*cut)
         time.sleep(CUT_SECONDS)
@@ -213,7 +236,8 @@ def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...], timed: 
     """Returns the number of anomalies. `timed`: waits above the limits are anomalies, too."""
     random, found = Random(seed), list[str]()
     cluster, cuts = network(directory, proxies)
-    with cluster:
+    with cluster, default_clients(cluster, directory) as defaults:
+        defaults.start()
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, **SETTINGS})
         admin.create_topics([NewTopic(TOPIC, PARTITIONS, NODES)])[TOPIC].result(30)
         load = Load(cluster.bootstrap, PARTITIONS, rate=300)
@@ -248,8 +272,9 @@ def run(rounds: int, seed: int, directory: Path, kinds: tuple[str, ...], timed: 
         for partition, history in load.histories.items():
             history.final = final[partition]
             found += [f"partition {partition}: {text}" for text in check(history)]
-        found += [*two_leaders(cluster), *cluster.surprises()]
+        found += [*defaults.anomalies(), *two_leaders(cluster), *cluster.surprises()]
     print(*found[:20], sep="\n")
+    print(f"acknowledged to clients without settings: {defaults.acknowledged}")
     print(f"{rounds} rounds, {load.acknowledged()} records acknowledged, {len(found)} anomalies")
     return len(found)
 
@@ -265,8 +290,8 @@ def main() -> int:
     options = parser.parse_args()
     kinds = tuple(options.kinds.split(","))
     if reason := "--proxies" if options.proxies else namespaces.why_unusable():
-        print(f"SKIPPED: the kind 'gone'. Proxies stand in for namespaces ({reason}), and cannot cut off clients")
-        kinds = tuple(kind for kind in kinds if kind != "gone")
+        print(f"SKIPPED: the kinds 'gone' and 'rejecting'. Proxies stand in for namespaces ({reason}), and have no firewall")
+        kinds = tuple(kind for kind in kinds if kind not in ("gone", "rejecting"))
         if not kinds:
             return 0
     else:

@@ -1,7 +1,8 @@
 """`python -m tests.chaos.run --cycles 100`: kill -9 and SIGSTOP on a real three-node cluster under load, then a check of all records.
 
 Each cycle has a random fault: kill the leader of a partition, a follower, a majority, or all nodes; or pause the leader. Killed nodes are restarted.
-At the end a new consumer reads everything, and `tests.chaos.history` checks the result. Prints failover times: from the kill of a
+At the end a new consumer reads everything, and `tests.chaos.history` checks the result. Clients without settings run beside (`tests.chaos.defaults`).
+Prints failover times: from the kill of a
 leader to the next acknowledged write to its partition.
 """
 
@@ -22,6 +23,7 @@ from pathlib import Path
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from tests.chaos.defaults.clients import DefaultClients
 from tests.chaos.history import History, Outcome, Send, check
 from tests.support.processes import ProcessCluster, wait_until
 
@@ -119,9 +121,9 @@ class Tail:
         consumer.close()
 
 
-def read_final(bootstrap: str, partitions: int) -> dict[int, list[tuple[int, bytes]]]:
+def read_final(bootstrap: str, partitions: int, topic: str = TOPIC) -> dict[int, list[tuple[int, bytes]]]:
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "final", "enable.partition.eof": True, "fetch.wait.max.ms": 10, **CLIENT})
-    consumer.assign([TopicPartition(TOPIC, p, OFFSET_BEGINNING) for p in range(partitions)])
+    consumer.assign([TopicPartition(topic, p, OFFSET_BEGINNING) for p in range(partitions)])
     found: dict[int, list[tuple[int, bytes]]] = {p: [] for p in range(partitions)}
     ended: set[int] = set()
     deadline = time.monotonic() + 120
@@ -135,6 +137,13 @@ def read_final(bootstrap: str, partitions: int) -> dict[int, list[tuple[int, byt
                 ended.add(message.partition())
     consumer.close()
     return found
+
+
+def default_clients(cluster: ProcessCluster, directory: Path) -> DefaultClients:
+    def read_topic(topic: str) -> list[bytes]:
+        return [value for _, value in read_final(cluster.bootstrap, 1, topic)[0]]
+
+    return DefaultClients(cluster.bootstrap, directory, read_topic)
 
 
 def gap_after(times: list[float], moment: float) -> float | None:
@@ -187,7 +196,8 @@ def run(cycles: int, seed: int, rate: int, directory: Path, partitions: int = 3,
     rng = random.Random(seed)
     gaps: dict[str, list[float]] = {}
     kinds = kinds or ("leader", "leader", "follower", "majority", "all", "stop")
-    with ProcessCluster(directory) as cluster:
+    with ProcessCluster(directory) as cluster, default_clients(cluster, directory) as defaults:
+        defaults.start()
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
         admin.create_topics([NewTopic(TOPIC, partitions, 3)])[TOPIC].result(30)
         load = Load(cluster.bootstrap, partitions, rate)
@@ -213,7 +223,7 @@ def run(cycles: int, seed: int, rate: int, directory: Path, partitions: int = 3,
         for thread in threads:
             thread.join(90)
         final = read_final(cluster.bootstrap, partitions)
-        anomalies = []
+        anomalies = defaults.anomalies()
         for partition, history in load.histories.items():
             history.final = final[partition]
             anomalies += [f"partition {partition}: {text}" for text in check(history)]
@@ -223,6 +233,7 @@ def run(cycles: int, seed: int, rate: int, directory: Path, partitions: int = 3,
         print(text)
     for kind, values in gaps.items():
         print(f"failover ({kind}): n={len(values)} p50 {statistics.median(values):.2f} s max {max(values):.2f} s")
+    print(f"acknowledged to clients without settings: {defaults.acknowledged}")
     held = sum(len(found) for found in final.values())
     print(
         f"{cycles} cycles, {load.acknowledged()} acknowledged ({unplaced} of them without an offset), {held} in the log, {len(anomalies)} anomalies"
