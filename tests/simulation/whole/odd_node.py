@@ -14,7 +14,12 @@ from tests.simulation.scheduler import SECOND_US
 
 DAY_MS = 86_400_000
 WEEK_MS = 7 * DAY_MS
-USUAL = {**BROKERS, "offsets.retention.check.interval.ms": "1000", "log.message.timestamp.after.max.ms": str(1 << 60)}
+USUAL = {
+    **BROKERS,
+    "offsets.retention.minutes": "10079",  # below the default, so that their age alone decides
+    "offsets.retention.check.interval.ms": "1000",
+    "log.message.timestamp.after.max.ms": str(1 << 60),
+}
 SHORTER = {
     "log.retention.hours": "1",
     "log.retention.minutes": "5",
