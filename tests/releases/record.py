@@ -6,16 +6,18 @@ Since 0.4.0 the cluster also has `tests.releases.additions_0_4`, and node 2 has 
 Since 0.5.0 it also has `tests.releases.additions_0_5`, and `shop` has the files of that application.
 Since 0.6.0 it also has `tests.releases.additions_0_6`, whose files are in `warehouse`.
 Since 0.7.0 it also has `tests.releases.additions_0_7`.
+Since 0.8.0 it also has `tests.releases.additions_0_8`, whose worker runs until the nodes have stopped.
 """
 
 import sys
 import tarfile
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 from tests.integration.support.buckets import OFTEN
-from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, names, stored
+from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, additions_0_8, names, stored
 from tests.support.processes import ProcessCluster, wait_until
 
 HERE = Path(__file__).parent
@@ -30,13 +32,14 @@ def record(name, sources, folder):
     has_topics = (sources / "chronik" / "_topics").is_dir()
     has_schedules = (sources / "chronik" / "_topics" / "schedules").is_dir()
     has_positions = (sources / "broker" / "shares" / "operators" / "positions.py").is_file()
+    has_started_tasks = (sources / "raft" / "calls.py").is_file()
     remote = additions.environment(folder) if has_bucket else {}
     cluster = ProcessCluster(folder, environment={**stored.ENVIRONMENT, **OFTEN, **remote, "PYTHONPATH": str(sources)})
     for node in cluster.nodes.values():
         node.program = [sys.executable, "-P", "-m", "cli.main" if is_first else "chronik"]
     if has_topics:
         additions_0_5.add_registry(cluster)
-    with cluster:
+    with ExitStack() as workers, cluster:
         stored.create_topics(cluster, {} if is_first else {"retention.ms": "-1"})
         stored.write(cluster, 0)
         if has_bucket:
@@ -60,13 +63,15 @@ def record(name, sources, folder):
         if has_bucket:
             (folder / "additions").write_text("\n".join(additions.read(cluster)))
             additions.wait_saved(cluster)
+        if has_started_tasks:
+            workers.enter_context(additions_0_8.Workshop(cluster, sources, folder / "workshop").working())
         time.sleep(SETTLE_S)
         found = names.declared(sources) | names.served(cluster) | (set() if is_first else names.printed(sources, cluster))
         cluster.nodes[1].terminate()
     found |= set() if is_first else names.supervised(sources, folder)
     (HERE / f"{name}.names").write_text("".join(f"{line}\n" for line in sorted(found) if not names.ONLY_WITH_PROBLEMS.search(line)))
     with tarfile.open(HERE / f"{name}.tar.xz", "w:xz", preset=1) as archive:
-        for pattern in ("content", "additions", "bucket", "shop", "warehouse", "depot", "node-*/data", "node-*/disk"):
+        for pattern in ("content", "additions", "bucket", "shop", "warehouse", "depot", "workshop", "node-*/data", "node-*/disk"):
             for path in folder.glob(pattern):
                 archive.add(path, path.relative_to(folder))
 

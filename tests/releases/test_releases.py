@@ -14,15 +14,16 @@ from kombu import Queue
 
 from broker.metadata.levels import FEATURE_LEVEL, RELEASES
 from tests.integration.support.clients import ADMIN, make_topic, settle_leaders
-from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, celery_tasks, names, stored
+from tests.releases import additions, additions_0_4, additions_0_5, additions_0_6, additions_0_7, additions_0_8, celery_tasks, names, stored
 from tests.support.processes import ROOT, ProcessCluster, wait_until
 from tests.support.wire import Wire
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 HERE = Path(__file__).parent
 FORMAT_1 = "3d34bdca"
-WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0", "07f031b9": "0.5.0", "21ceac7d": "0.6.0", "b3533404": "0.7.0"}
-SINCE_0_7 = ["b3533404"]
+WITH_BUCKET = {"a70bd6ae": "0.3.0", "635cd293": "0.4.0", "07f031b9": "0.5.0", "21ceac7d": "0.6.0", "b3533404": "0.7.0", "df90de10": "0.8.0"}
+SINCE_0_8 = ["df90de10"]
+SINCE_0_7 = ["b3533404", *SINCE_0_8]
 SINCE_0_6 = ["21ceac7d", *SINCE_0_7]
 SINCE_0_5 = ["07f031b9", *SINCE_0_6]
 SINCE_0_4 = ["635cd293", *SINCE_0_5]
@@ -298,6 +299,18 @@ def test_what_0_7_added_is_whole(cluster, release):
     assert folder.is_dir() == (release in SINCE_0_7)
     if release in SINCE_0_7:
         check_positions(cluster, additions_0_7.Depot(cluster, ROOT, folder))
+
+
+def test_what_0_8_added_is_whole(cluster, release):
+    """The started task does not run again. Its worker is gone, so it becomes a dead letter beside the failed one."""
+    folder = cluster.nodes[1].directory.parent / "workshop"
+    assert folder.is_dir() == (release in SINCE_0_8)
+    if release in SINCE_0_8:
+        workshop = additions_0_8.Workshop(cluster, ROOT, folder)
+        wait_until("the dead letter of the started task", lambda: len(workshop.jobs("dead")) == 2)
+        assert sorted(one["exception"].partition(":")[0] for one in workshop.jobs("dead")) == ["ValueError in workshop.fail", "WorkerLost"]
+        assert workshop.jobs("waiting") == []
+        assert "no such part" in json.dumps(workshop.ask(f"jobs {additions_0_8.GROUP} --failed"))
 
 
 @pytest.mark.parametrize("saved_by", WITH_BUCKET)

@@ -17,7 +17,7 @@ from cli.ctl.exits import CommandError, Exit
 from cli.ctl.identity import Place
 from raft.core.cluster_id import fingerprint
 from tests.integration.support.commands import addresses, kraft_ctl
-from tests.integration.support.older import LAST_RELEASE, older_version
+from tests.integration.support.older import RELEASE_0_7, older_version
 from tests.support.processes import ProcessCluster, wait_until
 from tools.harness.ports import free_base, free_ports
 
@@ -177,10 +177,10 @@ def test_a_secured_node_with_workers_needs_no_right_to_be_found(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.area("upgrades")
-def test_the_last_release_needs_the_flag_and_can_show_its_cluster(tmp_path):
+def test_release_0_7_needs_the_flag_and_can_show_its_cluster(tmp_path):
     cluster = ProcessCluster(tmp_path, 1)
     node = cluster.nodes[1]
-    node.program = older_version(tmp_path / "older", LAST_RELEASE)
+    node.program = older_version(tmp_path / "older", RELEASE_0_7)
     with cluster:
         assert "add --admin HOST:PORT" in run("user create ann", Exit.USAGE, CHRONIK_URL=cluster.bootstrap)
         run(f"user create ann --admin 127.0.0.1:{node.admin}", CHRONIK_URL=cluster.bootstrap)

@@ -12,7 +12,9 @@ from pathlib import Path
 from tests.support.needs import lacking
 from tests.support.processes import ROOT
 
-LAST_RELEASE = "b3533404"
+LAST_RELEASE = "df90de10"
+RELEASE_0_7 = "b3533404"
+"""The last one that tells no client its admin port, and has no calls on the sessions between nodes."""
 RELEASE_0_6 = "21ceac7d"
 """The last one that keeps last markers for ever, and lacks the whole positions of queues."""
 RELEASE_0_4 = "635cd293"

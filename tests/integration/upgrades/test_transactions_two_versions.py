@@ -8,14 +8,14 @@ import chronik
 from tests.integration.support.commands import administer
 from tests.integration.support.load import Load
 from tests.integration.support.nodes import FEW_COORDINATORS, in_sync
-from tests.integration.support.older import LAST_RELEASE, older_version
+from tests.integration.support.older import RELEASE_0_7, older_version
 from tests.support.processes import ProcessCluster, wait_until
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_transactions_go_on_through_an_upgrade_its_finalization_and_a_kill(tmp_path):
-    released = older_version(tmp_path / "older", LAST_RELEASE)
+    released = older_version(tmp_path / "older", RELEASE_0_7)
     cluster = ProcessCluster(tmp_path / "nodes", environment=FEW_COORDINATORS)
     for node in cluster.nodes.values():
         node.program = released

@@ -158,7 +158,7 @@ def test_the_last_release_is_upgraded_under_load_while_both_versions_tier_and_ba
         wait_saved(cluster, archive)
 
     with cluster_of(released, tmp_path / "nodes", environment_of(remote)) as cluster:
-        assert {get(node, "/admin/node/info")["version"] for node in cluster.nodes.values()} == {"0.7.0"}
+        assert {get(node, "/admin/node/info")["version"] for node in cluster.nodes.values()} == {"0.8.0"}
         make_topic(cluster, "ticks")
         make_topic(cluster, "clicks", settings={**TIERED, "local.retention.bytes": "1", "segment.ms": "500"})
         cluster.nodes[2].environment["CHRONIK_KAFKA__LOG_RETENTION_HOURS"] = "200"
