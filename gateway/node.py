@@ -74,6 +74,10 @@ class Node:
         """Whether the formats of a level of `broker.metadata.levels` may be stored. Raises Refused."""
         return bool(self.ask("is_finalized", level=level))
 
+    def is_complete(self, name: str, topic_id: bytes) -> bool:
+        """Whether a topic is known to have everything that was ever committed under its name. Raises Refused."""
+        return bool(self.ask("is_complete", name=name, topic_id=topic_id.hex()))
+
     def report(self, kind: Trouble, reason: str, subject: str = "") -> None:
         """`Troubles.report` of the node. Does not wait for it, so the event loop may call this."""
         with suppress(OSError), self.open({"question": "report", "node": self.node_id}, 0) as end:

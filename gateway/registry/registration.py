@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -112,21 +112,21 @@ class Candidate:
             for problem in self._run(old.problems_reading, self._parsed, lenient):
                 yield f"version {stored.version} cannot read the new schema: {problem}"
 
-    def register(self) -> tuple[list[Change], Schema]:
-        """A schema that the subject has needs no record, so serializers also work with a read-only registry."""
+    def register(self, new_id: Callable[[], int]) -> tuple[list[Change], Schema]:
+        """A schema that the subject has needs no record, so serializers also work with a read-only registry. `new_id` returns an unused id."""
         request = self._request
         known = self.lookup()
         if known is not None and (request.id <= 0 or request.id == known.id) and (request.version <= 0 or request.version == known.version):
             return [], known
         check_writable(self._state, request.subject)
         next_version = max(self._state.subjects.get(request.subject, ()), default=0) + 1
-        schema = self._imported(next_version) if mode_of(self._state, request.subject) == IMPORT else self._new(next_version)
+        schema = self._imported(next_version) if mode_of(self._state, request.subject) == IMPORT else self._new(next_version, new_id)
         if max(schema.id, schema.version) > NUMBER_MAX:
             raise RegistryError(Code.NOT_PERMITTED, f"No id or version is left, because {NUMBER_MAX} was imported")
         schema = replace(schema, guid=schema.guid or guid_of(schema))
         return [schema_record(schema)], schema
 
-    def _new(self, version: int) -> Schema:
+    def _new(self, version: int, new_id: Callable[[], int]) -> Schema:
         subject = self._schema.subject
         if self._schema.id > 0 or self._schema.version not in (LATEST, 0, version):
             raise RegistryError(Code.NOT_PERMITTED, f"Subject {subject} is not in import mode; leave out id and version, or set the mode IMPORT")
@@ -139,7 +139,7 @@ class Candidate:
         versions = self._state.all([subject])
         schema = self._inheriting(versions[-1]) if versions else self._schema
         same = next((one for one in self._state.similar(schema) if self._equals(one, schema)), None)
-        return replace(same or replace(schema, id=self._state.last_id + 1, guid=""), subject=subject, version=version, deleted=False)
+        return replace(same or replace(schema, id=new_id(), guid=""), subject=subject, version=version, deleted=False)
 
     def _imported(self, next_version: int) -> Schema:
         schema = self._schema

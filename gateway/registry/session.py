@@ -48,7 +48,7 @@ class Session:
 
         def plan(state: State) -> tuple[list[Change], Schema]:
             candidate = self.candidate(state, schema, normalize)
-            changes, stored = candidate.register()
+            changes, stored = candidate.register(lambda: self.store.new_id(self._node.is_complete))
             if changes and candidate.level and not self._run_once(self._node.is_finalized, candidate.level):
                 feature = "A Protobuf schema that leaves out Confluent's imports, or imports the features of a language,"
                 raise RegistryError(Code.NOT_PERMITTED, not_finalized_text(candidate.level, feature))

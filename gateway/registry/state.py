@@ -110,7 +110,7 @@ class State:
 
     def last_id_record(self, changes: list[Change]) -> list[Change]:
         """Keeps the highest id when its schema is deleted for good, so that it is never used again."""
-        at_risk = ("id", self.last_id) not in self._index or any(value is None for _, value in changes)
+        at_risk = not self.has_id(self.last_id) or any(value is None for _, value in changes)
         return [subject_record("NOOP", LAST_ID, {"id": self.last_id})] if at_risk and self.last_id > self._noted_id else []
 
     def setting(self, keytype: str, subject: str | None) -> dict[str, Any]:
@@ -142,6 +142,10 @@ class State:
     def with_id(self, schema_id: int, subject: str = "") -> list[Schema]:
         """The versions with an id, in the context of `subject`."""
         return [one for one in self._indexed("id", schema_id) if context_of(one.subject) == context_of(subject)]
+
+    def has_id(self, schema_id: int) -> bool:
+        """Whether a version in any context has the id."""
+        return ("id", schema_id) in self._index
 
     def with_guid(self, guid: str) -> list[Schema]:
         return self._indexed("guid", guid)

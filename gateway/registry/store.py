@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from gateway.registry.errors import Code, RegistryError
 from gateway.registry.formats.parsing import Parser
+from gateway.registry.ids import SchemaIds
 from gateway.registry.schema import Schema
 from gateway.registry.state import Change, State
 from gateway.registry.topic import TOPIC, Place, SchemasTopic
@@ -34,6 +35,7 @@ class Store:
         self._topic = topic
         self._state = State()
         self._end = Place()
+        self._ids = SchemaIds()
         self._lock = threading.RLock()
         self._reader: int | None = None
         """The thread that is inside `reading`, and has the lock."""
@@ -97,6 +99,11 @@ class Store:
                 if self._catch_up()[: len(changes)] == changes:
                     return result
             time.sleep(random.uniform(0, BACKOFF_S))
+
+    def new_id(self, is_complete: Callable[[str, bytes], bool]) -> int:
+        """Return an id for a new schema, within a plan of `write`. `is_complete`: see `Node.is_complete`."""
+        topic_id = self._end.topic_id
+        return self._ids.take(self._state, topic_id is None or is_complete(TOPIC, topic_id))  # without a topic, `write` plans again
 
     def _catch_up(self) -> list[Change]:
         """Apply the new records, and return them.

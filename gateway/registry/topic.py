@@ -38,7 +38,7 @@ Result = TypeVar("Result")
 class Place(NamedTuple):
     """`topic_id` is None while the topic does not exist."""
 
-    topic_id: object = None
+    topic_id: bytes | None = None
     offset: int = 0
 
 
@@ -110,7 +110,7 @@ class SchemasTopic:
             offset, more = committed_records(found, offset, on_damage=log_damage(TOPIC))
             records += more
             if offset >= found.last_stable_offset:
-                return Chunk(records, Place(topic.topic_id, offset), anew)
+                return Chunk(records, Place(bytes(topic.topic_id), offset), anew)
             if offset == before:
                 raise RefusedError(f"offset {offset}", ErrorCode.OFFSET_NOT_AVAILABLE)
 

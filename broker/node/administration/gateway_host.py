@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from broker.io.steps import LOOK, Steps, await_steps
+from broker.metadata.continuity import is_complete
 from broker.metadata.levels import is_finalized
 from broker.metadata.operations.controller import sleep
 from broker.node.administration.tunnels import Tunnels
@@ -60,6 +61,7 @@ class GatewayHost:
             "allowed": self._allowed,
             "operations": self._operations,
             "is_finalized": lambda level: is_finalized(base.image(), level),
+            "is_complete": lambda name, topic_id: is_complete(base.image(), base.machine.term, name, bytes.fromhex(topic_id)),
             "report": lambda kind, reason, subject: base.troubles.report(Trouble(**kind), reason, subject),
             **questions,
         }

@@ -54,7 +54,7 @@ def _on_replacing(facts: Facts) -> Iterator[str]:
     if not request.keep_later:
         yield "only --keep-later brings its later records along, in order and with whole transactions"
     if request.topic == SCHEMAS_TOPIC:
-        yield "the ids of schemas that were registered since are given out again, which --subject avoids"
+        yield "records of schemas that were registered since can no longer be decoded, which --subject avoids"
     same = [one.task_id for one in facts.image.tasks.values() if one.what == facts.description and one.state == DONE]
     if same and not request.keep_later:
         yield f"task {max(same)} has done this restore already, and the records written since then are in {request.keep_as}"

@@ -50,6 +50,10 @@ class Rights:
     def __init__(self, granted):
         self.granted, self.events = granted, []
         self.level = FEATURE_LEVEL
+        self.has_had_outage = False
+
+    def is_complete(self, name, topic_id):
+        return not self.has_had_outage
 
     def is_finalized(self, level):
         return self.level >= level

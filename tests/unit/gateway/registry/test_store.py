@@ -38,7 +38,7 @@ def test_racing_changes_give_one_state_with_and_without_compaction(seed, monkeyp
         subject, number, permanent = chance.choice("ab"), chance.randint(1, 4), chance.random() < 0.5
         schema = Schema(subject=subject, schema=text(record(a=("int", chance.randrange(20)))))
         plans = [
-            lambda state: Candidate(state, store.parser, schema, False).register(),
+            lambda state: Candidate(state, store.parser, schema, False).register(lambda: state.last_id + 1),
             lambda state: deletion.delete_version(state, subject, number, permanent),
             lambda state: deletion.delete_subject(state, subject, permanent),
             lambda state: settings.set_config(state, subject, {"compatibility": settings.LEVELS[number]}),
