@@ -16,9 +16,9 @@ _SENT = struct.Struct(">d")
 
 
 def run(job: Job) -> None:
-    """Job keys: rate, seconds, size, end_to_end. The percentiles exclude the first fifth as warm-up."""
+    """Job keys: rate, seconds, size, acks, end_to_end. The percentiles exclude the first fifth as warm-up."""
     rate, seconds, size = job.number("rate"), job.number("seconds"), job.count("size", 1024)
-    producer = Producer({**PROMPT, **job.access, "acks": "all"})
+    producer = Producer({**PROMPT, **job.access, "acks": job.text("acks", "all")})
     producer.list_topics(job.topic, timeout=30)
     follower = _Follower(job) if job.count("end_to_end") else None
     taken: list[float] = []

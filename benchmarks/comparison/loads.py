@@ -77,11 +77,11 @@ def sustained(target: Target, records: int) -> Values:
     return produce(target, records, lead_in=disk.dirty_bytes_max() // target.cluster.system.nodes // KB)
 
 
-def latency(target: Target, rate: int, seconds: float, end_to_end: bool = False) -> Values:
+def latency(target: Target, rate: int, seconds: float, end_to_end: bool = False, acks: str = "all") -> Values:
     """`end_to_end`: one consumer reads all partitions, and a latency lasts until it has the record."""
     records = target.amount(int(rate * seconds))
     target.cluster.stored_bytes += records * KB
-    with target.start("latency", rate=rate, seconds=records / rate, end_to_end=end_to_end) as client:
+    with target.start("latency", rate=rate, seconds=records / rate, end_to_end=end_to_end, acks=acks) as client:
         client.follow(until="end", seconds=JOB_SECONDS + records / rate)
     return {**timings(client.phases[-1]), **client.phases[-1].cost.values(records * KB)}
 

@@ -130,6 +130,13 @@ ROWS = (
         flush=True,
     ),
     Row(
+        "latency-acks-1",
+        "100 records/s, acks=1",
+        LATENCY,
+        load=partial(latency, rate=100, seconds=6, acks="1"),
+        step=partial(latency, rate=500, seconds=3, acks="1"),
+    ),
+    Row(
         "exactly-once",
         "exactly once, 100 records a transaction",
         ("records_per_s", "p50_ms", "cpu_s_per_gb"),
