@@ -14,6 +14,7 @@ from functools import partial
 from broker.backup.archive import DATA, LABELS, MANIFESTS, Archive, Backup, Damaged, Manifest, manifest_name
 from broker.backup.keeping import kept_numbers
 from broker.backup.tiered import Download, tiered_objects
+from broker.io.ages import Ages
 from broker.remote.bucket import Bucket, BucketError, DamagedObject, MissingObject, Readable
 from broker.remote.spans import Span
 from broker.remote.store import Store
@@ -31,7 +32,7 @@ class Collector:
         self._refusal: BucketError | None = None
         self._needed: dict[tuple[int, int], int] = {}  # by the numbers of two manifests: how many objects between them the second needs
 
-    async def collect(self, last: Manifest) -> None:
+    async def collect(self, last: Manifest, ages: Ages) -> None:
         """`last`: the newest backup, which must be of this cluster's history. Raises BucketError."""
         listed = await self._store.read(lambda bucket: Archive(bucket).backups())
         backups = [one for one in listed if one.number <= last.number]
@@ -40,7 +41,8 @@ class Collector:
         if not is_whole or last.number not in {one.number for one in backups}:
             return  # an older backup may be the only whole one
         backups[-1] = Backup.of(last)
-        kept = kept_numbers(backups, last.keep_ms, last.history_ms, self._store.limits.backup)
+        dated = [one._replace(time_ms=ages.dated_ms(one.time_ms)) for one in backups]
+        kept = kept_numbers(dated, last.keep_ms, ages.dated_ms(last.history_ms), self._store.limits.backup)
         kept |= self._in_use()
         abandoned = await self._abandoned(backups, kept, last)
         expired = {one.number for one in backups} - kept - self._in_use()

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from broker.backup.archive import Backup, BackupError
-from broker.io.cluster_time import UNKNOWN
+from broker.io.ages import UNKNOWN
 from broker.remote.limits import BackupLimits
 
 CLOCK_AHEAD_MS_MAX = 600_000

@@ -7,6 +7,7 @@ from contextlib import suppress
 from itertools import groupby
 
 from broker.backup.archive import Archive, Backup, BackupError, Damaged
+from broker.io.ages import Ages
 from broker.remote.bucket import BucketError, MissingObject, Readable
 from broker.remote.pins import Pinned
 from broker.remote.spans import Span
@@ -19,14 +20,14 @@ class PinReader:
     """Implements `ReadPins`: each kept backup pins its partitions from their log starts on. One per node; one call runs at a time.
 
     Without `backs_up`, nobody collects the backups, so their pins end by themselves. They count from the start of the node at the earliest,
-    which may have restored an old backup. `keep_ms` holds for backups of 0.3.0. `passed_ms`: see `ClusterTime`.
+    which may have restored an old backup. `keep_ms` holds for backups of 0.3.0.
     """
 
-    def __init__(self, backs_up: bool, keep_ms: int, passed_ms: Callable[[], int]) -> None:
+    def __init__(self, backs_up: bool, keep_ms: int, ages: Callable[[], Ages]) -> None:
         self.backs_up = backs_up
         self.keep_ms = keep_ms
-        self._passed_ms = passed_ms
-        self._started_ms = passed_ms()
+        self._ages = ages
+        self._started_ms = ages().passed_ms
         self._starts: dict[Backup, Starts] = {}  # of the older backups that were read
 
     def read(self, bucket: Readable) -> Pinned:
@@ -51,9 +52,10 @@ class PinReader:
         return Pinned(offsets, self.backs_up, frozenset(one.history for one in backups), trees)
 
     def _have_expired(self, backups: Sequence[Backup]) -> bool:
-        since_ms = max(backups[-1].time_ms, self._started_ms)
+        ages = self._ages()
+        age_ms = min(ages.age_ms(backups[-1].time_ms), ages.age_ms(self._started_ms))
         keep_ms = max(one.keep_ms or self.keep_ms for one in backups)
-        return not self.backs_up and self._passed_ms() >= since_ms + keep_ms
+        return not self.backs_up and age_ms >= keep_ms
 
     def _oldest_starts(self, archive: Archive, backups: Iterable[Backup]) -> tuple[Backup, Starts] | None:
         """A backup that is damaged, or was collected just now, pins nothing."""

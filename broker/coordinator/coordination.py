@@ -19,6 +19,7 @@ from broker.coordinator.runtime.coordinators import Coordinators
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, InternalTopics
 from broker.coordinator.runtime.machine import WallTime
 from broker.coordinator.runtime.size_limit import SizeLimit
+from broker.io.ages import Ages
 from broker.metadata.image import MetadataImage
 from broker.partition.observer import Observer
 from raft.api import Clock
@@ -50,9 +51,9 @@ class Coordination:
         wall_time_ms: WallTime,
         new_id: Callable[[], str] = _new_member_id,
         troubles: Troubles | None = None,
-        passed_ms: WallTime | None = None,
+        ages: Callable[[], Ages] | None = None,
     ) -> None:
-        """`passed_ms`: the time by which offsets expire, if that is not `wall_time_ms`."""
+        """`ages`: the measure by which offsets expire, if that is not `wall_time_ms`."""
         config = GroupConfig.parse(settings)
         self._observers: dict[str, _Observe] = {}
         self.internal_topics = internal_topics
@@ -61,7 +62,7 @@ class Coordination:
         self.sparing: OffsetSparing = OffsetSparing(image, lambda: self.groups.is_half_full())
         self.groups: Coordinators[GroupsMachine] = Coordinators(
             GROUPS_TOPIC,
-            lambda: GroupsMachine(config, clock, wall_time_ms, new_id, memory, self.groups.has_room, image, settings, KINDS, passed_ms, self.sparing),
+            lambda: GroupsMachine(config, clock, wall_time_ms, new_id, memory, self.groups.has_room, image, settings, KINDS, ages, self.sparing),
             GroupsMachine.attach,
             image,
             clock,

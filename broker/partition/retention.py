@@ -7,6 +7,8 @@ The rules for topics are those of Apache Kafka (`UnifiedLog.deleteOldSegments`):
 - Records without timestamps are as old as the end of their segment. Kafka uses the time of the last write to the file.
 - The active segment is no exception. With retention.bytes=0, or in an idle partition, everything is deleted.
 
+After a clock was wrong, these rules apply to the `dated` segments.
+
 Kafka checks only at its interval, so records that arrive expired can be read for a while. We check more often, and `Grace` gives that time.
 
 Internal topics have no retention settings. Each of their segments begins with the whole state of the coordinator, so old ones are not needed.
@@ -17,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from broker.io.ages import Ages
 from broker.partition.config import TopicConfig
 from wal.api import SegmentSummary
 
@@ -79,9 +82,27 @@ def _newest_ms(segments: Sequence[SegmentSummary], at: int, now_ms: int) -> int:
 
 
 def ended_ms(segments: Sequence[SegmentSummary], at: int, now_ms: int) -> int:
-    """A time when all records of a segment were stored: that of the next segment's creation, if it is known."""
-    created_ms = segments[at + 1].created_ms if at + 1 < len(segments) else -1
-    return created_ms if created_ms >= 0 else now_ms
+    """A time when all records of a segment were stored: the first creation of a later segment that is known, and not in the future."""
+    later_ms = (segments[later].created_ms for later in range(at + 1, len(segments)))
+    return next((created_ms for created_ms in later_ms if 0 <= created_ms <= now_ms), now_ms)
+
+
+def dated(segments: Sequence[SegmentSummary], ages: Ages, appended_ms: int) -> Sequence[SegmentSummary]:
+    """Return the segments with the times that right clocks would have given them. No record arrived after `appended_ms`, which is dated."""
+    if not ages.stretches:
+        return segments
+    found = []
+    end_ms = ages.passed_ms
+    for segment in reversed(segments):
+        newest_ms = segment.max_timestamp
+        if newest_ms >= 0:
+            newest_ms = ages.newest_ms(newest_ms, min(end_ms, appended_ms))
+        created_ms = segment.created_ms
+        if created_ms >= 0:
+            created_ms = min(ages.dated_ms(created_ms), end_ms)
+            end_ms = created_ms
+        found.append(segment._replace(max_timestamp=newest_ms, created_ms=created_ms))
+    return found[::-1]
 
 
 def superseded(segments: Sequence[SegmentSummary], log_start_offset: int, high_watermark: int) -> Deletion | None:

@@ -18,6 +18,8 @@ ENTRY_OVERHEAD_BYTES: Final = 64
 """Header of an entry on disk."""
 EMPTIED_BYTES_MIN: Final = 1 << 20
 """A segment without records that anybody can read is replaced at once if it is larger than this; see `Rolling.is_due`."""
+AHEAD_MS_MAX: Final = 60_000
+"""A segment that began further in the future has the time of a wrong clock. It is replaced, because it would never get old."""
 
 
 class Rolling:
@@ -52,6 +54,8 @@ class Rolling:
         """
         self.applied_bytes = active.size_bytes - active.state_bytes
         age_ms = now_ms - active.created_ms if active.created_ms >= 0 else 0
+        if age_ms < -AHEAD_MS_MAX:
+            return True
         if self.applied_bytes >= self.limit_bytes or age_ms >= self._age_max_ms - self._jitter_ms(active.number):
             return True
         return emptied and (self.applied_bytes >= EMPTIED_BYTES_MIN or active.created_ms < 0 or 0 <= self._config.retention_ms <= age_ms)

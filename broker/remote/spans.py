@@ -15,7 +15,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A range of bytes in an object, which stands for the records from `first_offset` to before `end_offset`.
 
     At level 0 the bytes are a block of records, and above it a list of spans. `size_bytes` counts the batches of all blocks below.
-    Retention counts from `newest_ms`, which is the time of the upload for records without timestamps.
+    Retention counts from `newest_ms`, which is the time of the upload for records without timestamps, or with those of a wrong clock.
     """
 
     level: int

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
+from broker.io.ages import Ages
 from broker.io.helper import Channel
 from broker.partition.cleaning.cleaner import LogCleaner
 from broker.partition.cleaning.last_markers import LastMarkers
@@ -19,7 +20,7 @@ from broker.partition.cleaning.thinning import File, next_rewrite
 from broker.partition.cleaning.work import Limits
 from broker.partition.kept import Kept
 from broker.partition.partition import Partition
-from broker.partition.retention import entries_bytes
+from broker.partition.retention import dated, entries_bytes
 from broker.settings import int_setting
 from raft.api import Clock
 from wal.entry import GroupId
@@ -65,6 +66,7 @@ class Cleaning:
     """One per node. `passes`: completed ones. `topics`: by name."""
 
     __slots__ = (
+        "_ages",
         "_behind_since_ms",
         "_best",
         "_clock",
@@ -81,7 +83,6 @@ class Cleaning:
         "_start_helper",
         "_thinned",
         "_waiting",
-        "_wall_time_ms",
         "passes",
         "topics",
         "troubles",
@@ -90,7 +91,7 @@ class Cleaning:
     def __init__(
         self,
         clock: Clock,
-        wall_time_ms: Callable[[], int],
+        ages: Callable[[], Ages],
         settings: Mapping[str, object],
         removable: Mapping[GroupId, int],
         holders: Callable[[GroupId], frozenset[int]],
@@ -110,7 +111,7 @@ class Cleaning:
         self._removable = removable
         self._start_helper = start_helper
         self._clock = clock
-        self._wall_time_ms = wall_time_ms
+        self._ages = ages
         self._settings = settings
         self._ends: dict[GroupId, tuple[Partition, int]] = {}  # end offset of the last pass; not valid for a replica that was created again
         self._thinned: dict[Partition, dict[int, int]] = {}  # `File.thinned_to` by the number of the segment
@@ -154,7 +155,7 @@ class Cleaning:
             partition = partitions.get(self._best[0])
             scope = self._scope(partition)  # again, because its segments may have changed
             if partition is not None and scope is not None:
-                self._start(partition, scope, self._wall_time_ms())
+                self._start(partition, scope)
 
     def _scope(self, partition: Partition | None) -> Scope | None:
         """The part of the log to compact now, None if there is none."""
@@ -173,7 +174,9 @@ class Cleaning:
         sealed = log.sealed.segments()
         if partition.survey.end_offset:
             sealed = partition.segments()[: len(sealed)]
-        return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, self._wall_time_ms(), log.sealed.has_gap_frames())
+        ages = self._ages()
+        sealed = dated(sealed, ages, ages.passed_ms)
+        return scope_of(sealed, partition.last_stable_offset, end_offset, partition.config, ages.passed_ms, log.sealed.has_gap_frames())
 
     def _scope_to_thin(self, partition: Partition) -> Scope | None:
         expired = [one for one in partition.group.log.sealed.segments() if one.end_offset <= partition.kept.end_offset]
@@ -210,7 +213,7 @@ class Cleaning:
                 counts[one.number] = before[one.number]
         done(end_offset)
 
-    def _start(self, partition: Partition, scope: Scope, wall_ms: int) -> None:
+    def _start(self, partition: Partition, scope: Scope) -> None:
         rate = self._settings.get("log.cleaner.io.max.bytes.per.second")
         bytes_per_second = max(rate, RATE_MIN) if isinstance(rate, float) and 0 < rate < RATE_MAX else 0.0
         if self._behind_since_ms < 0:
@@ -223,7 +226,7 @@ class Cleaning:
         limits = Limits(table_bytes, bytes_per_second, removable, patience_s, self._kept_from(partition.topic, partition.index), due)
         size_before = partition.group.log.size_bytes
         shared = len(self._holders(partition.group_id)) > 1
-        cleaner = LogCleaner(partition, scope, wall_ms, limits, self._clock, self._start_helper, shared)
+        cleaner = LogCleaner(partition, scope, self._ages(), limits, self._clock, self._start_helper, shared)
         self._running = True
         done = partial(self._done, partition, cleaner, size_before, self._clock.now_ms())
         if scope.thins_from is not None:
@@ -272,7 +275,7 @@ class Cleaning:
             self._ends[partition.group_id] = partition, end_offset
         self.passes += 1
         total.passes += 1
-        total.last_ms = self._wall_time_ms()
+        total.last_ms = self._ages().passed_ms
         self._next_ms = 0  # look for the next log at once
         size = partition.group.log.size_bytes
         text = "%s-%d: %s up to offset %d, from %d to %d bytes in %.2f s"

@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
-from broker.io.cluster_time import UNKNOWN
+from broker.io.ages import UNKNOWN, Ages
 from broker.partition.cleaning.scope import dirty_ratio
 from broker.partition.observer import Observer
 from broker.partition.partition import Partition
-from broker.partition.retention import Deletion, Grace, expired, superseded
+from broker.partition.retention import Deletion, Grace, dated, expired, superseded
 from broker.replicas.surveys import Surveys
 from chronik._kafka.errors import ErrorCode
 from wal.api import SegmentSummary
@@ -63,6 +63,7 @@ class Retention:
     """One per node. `topics` is the result of the last complete round, `deleted` counts since the start; both by topic name."""
 
     __slots__ = (
+        "_ages",
         "_check_interval_ms",
         "_checks",
         "_counting",
@@ -73,7 +74,6 @@ class Retention:
         "_round",
         "_soon",
         "_surveys",
-        "_wall_time_ms",
         "_warned",
         "deleted",
         "found_tiered",
@@ -81,11 +81,11 @@ class Retention:
         "topics",
     )
 
-    def __init__(self, check_interval_ms: int, wall_time_ms: Callable[[], int], disk_full: Callable[[], bool] = bool) -> None:
-        """`check_interval_ms`: log.retention.check.interval.ms. `wall_time_ms`: `ClusterTime.passed_ms`. While `disk_full`, each round checks."""
+    def __init__(self, check_interval_ms: int, ages: Callable[[], Ages], disk_full: Callable[[], bool] = bool) -> None:
+        """`check_interval_ms`: log.retention.check.interval.ms. While `disk_full`, each round checks."""
         self._disk_full = disk_full
         self._check_interval_ms = check_interval_ms
-        self._wall_time_ms = wall_time_ms
+        self._ages = ages
         self._next_round_ms = self._next_check_ms = 0
         self._checks = False  # whether this round also deletes
         self._round: list[GroupId] = []
@@ -166,8 +166,10 @@ class Retention:
             self.found_tiered = True  # `broker.tiering` deletes the oldest records
         elif config.deletes:
             self._maybe_warn(partition)
-            segments, grace = partition.shares.record_bytes(segments), Grace(self._check_interval_ms, partition.appended_ms)
-            now_ms = self._wall_time_ms()
+            ages = self._ages()
+            now_ms = ages.passed_ms
+            grace = Grace(self._check_interval_ms, ages.dated_ms(partition.appended_ms))
+            segments = dated(partition.shares.record_bytes(segments), ages, grace.appended_ms)
             if now_ms == UNKNOWN:
                 self._next_check_ms = min(self._next_check_ms, self._next_round_ms)
             found = expired(segments, start, end, config, now_ms, grace)
@@ -219,7 +221,7 @@ class Retention:
         total = self.deleted.setdefault(partition.topic, Deleted())
         total.records += deletion.offset - start
         total.size_bytes += deletion.size_bytes
-        total.last_ms = self._wall_time_ms()
+        total.last_ms = self._ages().passed_ms
         log.info(
             "%s-%d term %d: deleted %d segments up to offset %d: %s",
             partition.topic,

@@ -16,6 +16,7 @@ from chronik._kafka.security.credentials import HASHES, SALT_BYTES, Credential, 
 SECRET_KEY = "delegation.token.secret.key"
 LIFETIME = "delegation.token.max.lifetime.ms"
 RENEW_PERIOD = "delegation.token.expiry.time.ms"
+ISSUED_AHEAD_MS_MAX = 3_600_000
 
 
 class DelegationToken(msgspec.Struct, frozen=True):
@@ -37,8 +38,9 @@ class DelegationToken(msgspec.Struct, frozen=True):
         return (self.owner, self.requester, *self.renewers)
 
     def is_valid(self, secret: str, now_ms: int) -> bool:
-        """Another secret ends all tokens."""
-        return now_ms < self.expiry_ms and hmac.compare_digest(self.fingerprint, fingerprint_of(hmac_of(secret, self.token_id)))
+        """Another secret ends all tokens. One from a clock that was far ahead is refused, because it would outlive its lifetime."""
+        is_current = self.issued_ms - ISSUED_AHEAD_MS_MAX <= now_ms < self.expiry_ms
+        return is_current and hmac.compare_digest(self.fingerprint, fingerprint_of(hmac_of(secret, self.token_id)))
 
 
 def hmac_of(secret: str, token_id: str) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from broker.io.ages import Ages
 from broker.partition.partition import Partition
 from broker.partition.retention import ended_ms, entries_bytes, expired
 from broker.partition.tier_state import TierState
@@ -54,7 +55,7 @@ async def live_bytes(cache: SpanCache, spans: Sequence[Span], start: int) -> int
     return size
 
 
-async def expired_offset(cache: SpanCache, partition: Partition, now_ms: int) -> tuple[int, int]:
+async def expired_offset(cache: SpanCache, partition: Partition, ages: Ages) -> tuple[int, int]:
     """The log start that retention demands, and when more expires by age. Records in both tiers count once, and failed uploads never."""
     config, tier, offset = partition.config, partition.tier, partition.log_start_offset
     surplus = -1
@@ -68,8 +69,9 @@ async def expired_offset(cache: SpanCache, partition: Partition, now_ms: int) ->
         if span.end_offset <= offset:
             continue
         whole = span.first_offset >= offset or not span.level
-        aging_since_ms = config.pause.age_begins_ms(span.newest_ms)
-        if (whole and surplus >= span.size_bytes) or 0 <= config.retention_ms < now_ms - aging_since_ms:
+        newest_ms = ages.newest_ms(span.newest_ms, ages.passed_ms) if span.level else ages.dated_ms(span.newest_ms)
+        aging_since_ms = config.pause.age_begins_ms(newest_ms)
+        if (whole and surplus >= span.size_bytes) or 0 <= config.retention_ms < ages.passed_ms - aging_since_ms:
             offset, surplus = span.end_offset, surplus - span.size_bytes
         elif span.level:
             stack += reversed(await cache.children(span))

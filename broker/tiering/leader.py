@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from broker.io.ages import Ages
 from broker.partition.api import CommandResult
 from broker.partition.partition import Partition
 from broker.partition.state import encode_command
@@ -123,12 +124,12 @@ class TierLeader:
         finally:
             account.add(-2 * size_bytes)
 
-    async def upload(self, end: int, now_ms: int) -> None:
+    async def upload(self, end: int, now_ms: int, ages: Ages) -> None:
         """Add one object with the next records before `end`."""
         with self._object_memory() as size_bytes:
-            await self._upload(end, size_bytes, now_ms)
+            await self._upload(end, size_bytes, now_ms, ages)
 
-    async def _upload(self, end: int, size_bytes: int, now_ms: int) -> None:
+    async def _upload(self, end: int, size_bytes: int, now_ms: int, ages: Ages) -> None:
         partition, store, before = self.partition, self._store, self.partition.tier
         start, count = max(before.end_offset, partition.log_start_offset), partition.compactions
         entries, end = await self._read(start, end, size_bytes)
@@ -137,7 +138,8 @@ class TierLeader:
         aborted = partition.producers.transactions.aborted.part(start, end)
         folder = self._folder_at(self.folder_number)
         name = object_name(folder, start, end, 1, self._new_id())
-        span, data = await store.on_thread(partial(pack_records, entries, start, end, aborted, store.url, name, now_ms, self._limits.block_bytes))
+        pack = partial(pack_records, entries, start, end, aborted, store.url, name, now_ms, self._limits.block_bytes, ages)
+        span, data = await store.on_thread(pack)
         await store.put(name, data)
         spans = [*(one for one in before.spans if one.end_offset > partition.log_start_offset), span]
         fanout = self._limits.fanout
@@ -200,12 +202,13 @@ class TierLeader:
                 deleted = sum(first <= partition.log_start_offset for _, first in epochs[1:])
                 await self._commit(local_start_offset=offset, epochs=tuple(epochs[deleted:]))
 
-    async def expired_offset(self, now_ms: int) -> int:
+    async def expired_offset(self, ages: Ages) -> int:
         """The result is remembered, so that an idle partition causes no requests after its indexes have left the cache."""
         partition = self.partition
-        inputs = partition.config, partition.log_start_offset, partition.tier.end_offset, partition.high_watermark
-        if inputs != self._expiry[0] or now_ms > self._expiry[2]:
-            offset, until_ms = await expired_offset(self._cache, partition, now_ms)
+        stretches = [one.first_ms for one in ages.stretches]
+        inputs = partition.config, partition.log_start_offset, partition.tier.end_offset, partition.high_watermark, stretches
+        if inputs != self._expiry[0] or ages.passed_ms > self._expiry[2]:
+            offset, until_ms = await expired_offset(self._cache, partition, ages)
             self._expiry = inputs, offset, until_ms
         return self._expiry[1]
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 from crc32c import crc32c
 
+from broker.io.ages import UNKNOWN, Ages
 from broker.partition.reading import Cursors, gather
 from broker.partition.tier_state import Block
 from broker.partition.transactions import AbortedIndex
@@ -21,6 +22,7 @@ from wal.entry import Buffer, Entry, EntryKind
 _MAGIC = b"CHT1"
 _TRAILER = struct.Struct("<II4s")
 _NAME = re.compile(r".*/(\d{20})-(\d{20})-(\d+)-[0-9a-f]{32}(-\d+-\d+)?")
+_RIGHT_CLOCKS = Ages(UNKNOWN)
 
 
 def object_name(folder: str, first_offset: int, end_offset: int, level: int, unique: bytes) -> str:
@@ -56,7 +58,15 @@ def _blocks(entries: Sequence[Entry], start: int, end: int, block_bytes: int) ->
 
 
 def pack_records(
-    entries: Sequence[Entry], start: int, end: int, aborted: AbortedIndex, url: str, name: str, now_ms: int, block_bytes: int
+    entries: Sequence[Entry],
+    start: int,
+    end: int,
+    aborted: AbortedIndex,
+    url: str,
+    name: str,
+    now_ms: int,
+    block_bytes: int,
+    ages: Ages = _RIGHT_CLOCKS,
 ) -> tuple[Span, bytes]:
     """Return the object for the records from `start` to before `end`, and the span of its index."""
     parts: list[Buffer] = []
@@ -68,7 +78,8 @@ def pack_records(
         for chunk in (*chunks, rows):
             crc = crc32c(chunk, crc)
             parts.append(chunk)
-        spans.append(Span(0, first, stop, size, newest, newest if newest >= 0 else now_ms, url, name, position, size + len(rows), crc))
+        has_usable_time = newest >= 0 and ages.newest_ms(newest, ages.passed_ms) == newest
+        spans.append(Span(0, first, stop, size, newest, newest if has_usable_time else now_ms, url, name, position, size + len(rows), crc))
         position += size + len(rows)
     span, index = pack_index(spans, url, name, position)
     return span, b"".join((*parts, index))

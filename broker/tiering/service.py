@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
+from broker.io.ages import Ages
 from broker.io.links import Links
 from broker.io.tasks import OneAtATime, Tasks
 from broker.metadata.image import MetadataImage
@@ -59,7 +60,7 @@ class TierContext:
     node_id: int
     clock: Clock
     wall_time_ms: Callable[[], int]
-    passed_ms: Callable[[], int]  # see `ClusterTime`
+    ages: Callable[[], Ages]
     image: Callable[[], MetadataImage]
     partitions: Mapping[GroupId, Partition]
     links: Links
@@ -297,7 +298,7 @@ class Tiering:
             return
         await self.store.check_owner(fresh=False)  # before the records are read
         orphans, leader.may_have_orphans = leader.may_have_orphans, True
-        await leader.upload(end, self.context.wall_time_ms())
+        await leader.upload(end, self.context.wall_time_ms(), self.context.ages())
         leader.may_have_orphans = orphans
         is_due = partition.tier.end_offset >= end or leader.folder_number > leader.checked_folder
         if orphans and is_due and self._may_delete(leader) and not await self.context.pins.spares_orphans():
@@ -315,7 +316,7 @@ class Tiering:
             return
         offset, later = partition.local_start_offset, (context.clock.now_ms() + context.check_interval_ms, config)
         if config.tiered or not config.delete_on_disable:
-            offset = await leader.expired_offset(context.passed_ms()) if config.deletes else 0
+            offset = await leader.expired_offset(context.ages()) if config.deletes else 0
         tiered_bytes = await leader.bytes_below(offset) if config.tiered or not config.delete_on_disable else 0
         if partition.config is config:
             context.queues.note_expired(partition, offset, tiered_bytes)

@@ -8,6 +8,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from broker.io.ages import Ages
 from broker.partition.api import ReadResult
 from broker.partition.config import TopicConfig
 from broker.replicas.retention import Retention
@@ -155,7 +156,7 @@ class Life:
         self.replicas[at].clean()
 
     def expire(self) -> None:
-        Retention(0, lambda: self.wall_ms).run(0, {GROUP: self.replicas[0].partition})
+        Retention(0, lambda: Ages(self.wall_ms)).run(0, {GROUP: self.replicas[0].partition})
         expected = self._expected_start()
         self._propose()
         assert self.replicas[0].partition.log_start_offset == expected

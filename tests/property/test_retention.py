@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from broker.io.ages import Ages
 from broker.partition.config import TopicConfig
 from broker.replicas.retention import ROUND_MS, Retention
 from chronik._kafka.records.reader import read_batches
@@ -41,7 +42,7 @@ class History:
         self.node = node
         node.wall_ms = self.now_ms
         node.partition.configure(self.config)
-        self.retention = Retention(1, lambda: self.now_ms)
+        self.retention = Retention(1, lambda: Ages(self.now_ms))
 
     def run(self, kind: str, amount: int) -> None:
         node, partition = self.node, self.node.partition

@@ -28,6 +28,7 @@ from tests.simulation.mirrors.mutants import MIRROR_MUTANTS
 from tests.simulation.mutation import Mutant, is_finding, mutated
 from tests.simulation.pipelining.mutants import PIPELINING_MUTANTS
 from tests.simulation.replication_mutants import REPLICATION_MUTANTS
+from tests.simulation.whole.clock_mutants import CLOCK_MUTANTS
 from tests.simulation.whole.mutants import NODE_MUTANTS, OLDER_DISK_MUTANTS
 from tests.simulation.wide.mutants import WIDE_MUTANTS
 from tests.simulation.workloads import run_seed
@@ -60,6 +61,7 @@ MUTANTS: dict[str, Mapping[str, Mutant]] = {
     "restores": RESTORE_MUTANTS,
     "replacements": REPLACEMENT_MUTANTS,
     "later": LATER_MUTANTS,
+    "clocks": CLOCK_MUTANTS,
 }
 """By the workload that finds them, then by name. A name begins with its feature and a colon."""
 

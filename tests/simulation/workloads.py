@@ -37,6 +37,7 @@ from tests.simulation.mirrors.workload import Mirroring
 from tests.simulation.pipelining.workload import Pipelining
 from tests.simulation.scheduler import Scheduler
 from tests.simulation.streams import Streaming
+from tests.simulation.whole.clocks import WrongClocks
 from tests.simulation.whole.cluster import WholeCluster
 from tests.simulation.whole.older_disks import OlderDisks
 from tests.simulation.wide.workload import Wide
@@ -81,6 +82,7 @@ WORKLOADS: dict[str, Callable[..., Simulation]] = {
     "restores": TopicRestores,
     "replacements": Replacements,
     "later": LaterRecords,
+    "clocks": WrongClocks,
 }
 
 

@@ -13,6 +13,7 @@ from broker.backup.keeping import collection_pause_ms
 from broker.backup.rounds import RoundContext, Rounds
 from broker.backup.source import Source
 from broker.coordinator.transactions.gate import CommitGate
+from broker.io.ages import Ages
 from broker.metadata.builder import topic_image
 from broker.metadata.image import MetadataImage
 from broker.metadata.records import PartitionSpec, TopicCreated
@@ -122,7 +123,7 @@ class World:
         asyncio.run(rounds.run(requested))
         if rounds.last is not before and self.now_ms >= self.collect_ms:
             self.collect_ms = self.now_ms + collection_pause_ms(self.keep_ms, self.limits.backup)
-            asyncio.run(self.collector.collect(rounds.last))
+            asyncio.run(self.collector.collect(rounds.last, Ages(rounds.last.time_ms)))
 
     def checker(self, node=0):
         return Checker(store_of(self.bucket, self.limits), requests_to(self.bucket).download, self.rounds[node], bytes.hex)

@@ -17,6 +17,7 @@ from broker.coordinator.groups.records import OffsetKey, group_tombstone, offset
 from broker.coordinator.groups.sparing import OffsetSparing
 from broker.coordinator.groups.state import GroupEntry, GroupsState
 from broker.coordinator.runtime.machine import Outcome, Write
+from broker.io.ages import Ages
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 STEP_OFFSETS = 1_000
@@ -78,9 +79,8 @@ class Deleter:
         records = yield from _tombstones(group_id, entry, _with_pending(entry, [topic]), is_old)
         yield Outcome(None, records)
 
-    def expire(self, group_id: str, now_ms: int, config: GroupConfig, sparing: OffsetSparing | None = None) -> Iterator[Outcome[None]]:
-        """Delete offsets that were unused for the retention time, then the group if it has no offsets left. `now_ms`: wall clock, like the stored
-        timestamps."""
+    def expire(self, group_id: str, ages: Ages, config: GroupConfig, sparing: OffsetSparing | None = None) -> Iterator[Outcome[None]]:
+        """Delete offsets that were unused for the retention time, then the group if it has no offsets left."""
         entry = self._state.entries.get(group_id)
         if entry is None:
             yield Outcome(None)
@@ -96,9 +96,9 @@ class Deleter:
             if value is None or entry.is_pending(topic, partition):
                 return False
             if value.expire_timestamp_ms >= 0:
-                return now_ms >= value.expire_timestamp_ms
-            used_ms = max(since_ms, value.commit_timestamp_ms)
-            if now_ms < config.pause.age_begins_ms(used_ms) + config.retention_ms:
+                return ages.age_ms(value.commit_timestamp_ms) >= value.expire_timestamp_ms - value.commit_timestamp_ms
+            used_ms = max(ages.dated_ms(since_ms), ages.dated_ms(value.commit_timestamp_ms))
+            if ages.passed_ms < config.pause.age_begins_ms(used_ms) + config.retention_ms:
                 return False
             is_spared = is_empty and sparing is not None and sparing.spares(topic, partition, value.offset)
             return not is_spared

@@ -31,6 +31,7 @@ from broker.coordinator.groups.subscription import CONSUMER_PROTOCOL_TYPE
 from broker.coordinator.runtime.machine import Applied, Outcome, Write
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.runtime.size_limit import SizeLimit
+from broker.io.ages import Ages
 from broker.io.steps import LOOK, PacedCalls, Steps, run_steps
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import text_bytes
@@ -89,6 +90,7 @@ class GroupsMachine:
     """One per partition of `__consumer_offsets` on this node, whether it leads or not. Invariant: `rebalancer.groups` is empty while not leading."""
 
     __slots__ = (
+        "_ages",
         "_clock",
         "_config",
         "_deleter",
@@ -98,7 +100,6 @@ class GroupsMachine:
         "_kinds",
         "_leadership",
         "_memory",
-        "_passed_ms",
         "_removed",
         "_responses",
         "_settings",
@@ -124,10 +125,10 @@ class GroupsMachine:
         image: Callable[[], MetadataImage] = MetadataImage,
         settings: Mapping[str, object] | None = None,
         kinds: Kinds | None = None,
-        passed_ms: Callable[[], int] | None = None,
+        ages: Callable[[], Ages] | None = None,
         sparing: OffsetSparing | None = None,
     ) -> None:
-        """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`. `passed_ms`: see `Coordination`."""
+        """`memory`: limit for the members of all groups of the node. `has_room`: see `Coordinators`. `ages`: see `Coordination`."""
         self._config = config
         self._settings = settings or {}
         self._clock = clock
@@ -136,7 +137,7 @@ class GroupsMachine:
         self._kinds = kinds or {}
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
-        self._passed_ms = passed_ms or wall_time_ms
+        self._ages = ages or (lambda: Ages(wall_time_ms()))
         self._removed = RemovedMembers(clock)
         self._responses = PacedCalls(clock)
         self._sparing = sparing
@@ -155,7 +156,7 @@ class GroupsMachine:
             {} if settings is None else settings,
             self._check_growth,
             self._check_memory,
-            self._passed_ms,
+            self._ages,
             submit=lambda group, action, settled: self.managed.submit(group, action, settled),
         )
         self.managed: ManagedGroups = ManagedGroups(list(self._kinds), surroundings, self.state, self.rebalancer, lambda: self.shard)
@@ -531,7 +532,7 @@ class GroupsMachine:
         self._schedule_expiry(self._config.retention_check_ms)
         config = self._config.with_retention_of(self._settings)
         sparing = self._sparing if config.spares_offsets and not self._needs_room() else None
-        self._for_all(lambda group_id: self._deleter.expire(group_id, self._passed_ms(), config, sparing))
+        self._for_all(lambda group_id: self._deleter.expire(group_id, self._ages(), config, sparing))
 
     def _needs_room(self) -> bool:
         """Whether unused offsets must expire as in Kafka, long before new ones would be refused."""

@@ -18,6 +18,7 @@ from broker.coordinator.groups.records import ManagedKey, StoredOffset, managed_
 from broker.coordinator.runtime.machine import WallTime, Write
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
+from broker.io.ages import Ages
 from broker.metadata.image import MetadataImage
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
@@ -35,8 +36,7 @@ class Surroundings(NamedTuple):
     """(group id, bytes). Raises KafkaError if the group's records may not grow by that much."""
     check_memory: Callable[[str, int], None]
     """The same for `ManagedGroup.memory_bytes`."""
-    passed_ms: Callable[[], int]
-    """See `ClusterTime`."""
+    ages: Callable[[], Ages]
     submit: Callable[[ManagedGroup, Callable[[], None], Callable[[], None]], None]
     """See `ManagedGroups.submit`."""
 

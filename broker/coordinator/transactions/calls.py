@@ -15,6 +15,7 @@ from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.transactions.markers import MarkerPartition, MarkerReceiver, SenderParts
 from broker.coordinator.transactions.service import ServiceParts, TransactionService
 from broker.coordinator.transactions.wire import METHOD_MARKERS, METHOD_VERIFY, Reply
+from broker.io.ages import Ages
 from broker.io.links import Links
 from broker.io.tasks import Tasks
 from broker.metadata.image import MetadataImage
@@ -43,7 +44,7 @@ class NodeContext(NamedTuple):
     image: Callable[[], MetadataImage]
     leaders: LeaderTable
     troubles: Troubles | None = None
-    passed_ms: Callable[[], int] | None = None
+    ages: Callable[[], Ages] | None = None
 
 
 class TransactionCalls:
@@ -66,7 +67,7 @@ class TransactionCalls:
         self._controller = controller
         self._tasks = tasks
         sender = SenderParts(node.clock, node.leaders, node.image, self.send, self._topic_exists, node.troubles)
-        parts = ServiceParts(node.node_id, sender, node.wall_time_ms, node.settings, self._allocate, node.passed_ms)
+        parts = ServiceParts(node.node_id, sender, node.wall_time_ms, node.settings, self._allocate, node.ages)
         self.service = TransactionService(parts, MarkerReceiver(node.clock, find))
         self.service.set_incarnation(incarnation)
         for method in (METHOD_MARKERS, METHOD_VERIFY):

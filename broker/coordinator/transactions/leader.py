@@ -9,7 +9,7 @@ stored start, once the clocks of a majority have passed its end. So no change of
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import NamedTuple
 
@@ -17,7 +17,8 @@ from broker.coordinator.transactions.crowding import CROWDED_SHARE, IDLE_MS_MIN,
 from broker.coordinator.transactions.machine import Producer, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerJob, MarkerSender
 from broker.coordinator.transactions.state import DECIDED, IDLE, Transaction, TransactionState
-from broker.io.cluster_time import TOLERANCE_MS
+from broker.io.ages import Ages
+from broker.io.clock_history import TOLERANCE_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
 from raft.api import Clock
 
@@ -25,18 +26,19 @@ log = logging.getLogger("chronik_cluster")
 
 RETRY_MS = 100
 EXPIRED_AT_ONCE = 1_000
-NEVER = 1 << 62
 
 
 class _Open(NamedTuple):
-    """An open transaction. `deadline_ms`: its timeout on the driver's clock. `wall_deadline_ms`: the same in the cluster's time, or NEVER."""
+    """An open transaction. `deadline_ms`: its timeout on the driver's clock. `inherited`: its state, if an earlier leader has begun it."""
 
     producer: Producer
     deadline_ms: int
-    wall_deadline_ms: int = NEVER
+    inherited: Transaction | None = None
 
-    def is_due(self, now_ms: int, passed_ms: int) -> bool:
-        return self.deadline_ms <= now_ms or self.wall_deadline_ms <= passed_ms
+    def is_due(self, now_ms: int, ages: Ages) -> bool:
+        if self.deadline_ms <= now_ms:
+            return True
+        return self.inherited is not None and ages.age_ms(self.inherited.started_ms) >= self.inherited.timeout_ms + TOLERANCE_MS
 
 
 class Leader:
@@ -61,8 +63,7 @@ class Leader:
             if transaction.state is TransactionState.ONGOING and transaction.started_ms >= 0:
                 producer = (transaction.producer_id, transaction.epoch)
                 deadline_ms = self._clock.now_ms() + transaction.timeout_ms
-                wall_deadline_ms = transaction.started_ms + transaction.timeout_ms + TOLERANCE_MS
-                self._open[transaction.transactional_id] = _Open(producer, deadline_ms, wall_deadline_ms)
+                self._open[transaction.transactional_id] = _Open(producer, deadline_ms, transaction)
 
     def _clear(self) -> None:
         """Reset at the start and the end of leadership."""
@@ -133,25 +134,24 @@ class Leader:
 
         self._clock.call_later(limit_ms, time_limit)
 
-    def take_timed_out(self, passed_ms: int) -> Iterator[Transaction]:
+    def take_timed_out(self, ages: Ages) -> Iterator[Transaction]:
         """The transactions that exceed their producer's transaction.timeout.ms, to be aborted. One that stays open is returned again later.
 
-        `passed_ms`: see `ClusterTime.passed_ms`. The result may be read in several turns of the event loop.
+        The result may be read in several turns of the event loop.
         """
         now_ms = self._clock.now_ms()
-        for name, opened in [(name, opened) for name, opened in self._open.items() if opened.is_due(now_ms, passed_ms)]:
+        for name, opened in [(name, opened) for name, opened in self._open.items() if opened.is_due(now_ms, ages)]:
             if self._open.get(name) is opened:
                 self._open[name] = _Open(opened.producer, self._clock.now_ms() + 10 * RETRY_MS)
                 log.info("%.200s: aborting the transaction of producer %d epoch %d: it exceeded transaction.timeout.ms", name, *opened.producer)
                 yield self.machine.transactions[name]
 
-    def expire(self, idle_since_ms: int) -> None:
-        """Delete transactional ids that were unused since this wall-clock time (transactional.id.expiration.ms)."""
-        machine = self.machine
-        idle = [t.transactional_id for t in machine.transactions.values() if t.state in IDLE and t.updated_ms < idle_since_ms]
-        self._expire_next(idle, idle_since_ms)
+    def expire(self, ages: Ages, expiration_ms: int) -> None:
+        """Delete transactional ids that were unused for longer than `expiration_ms` (transactional.id.expiration.ms)."""
+        transactions = self.machine.transactions.values()
+        self._expire_next([one for one in transactions if one.state in IDLE and ages.age_ms(one.updated_ms) > expiration_ms])
 
-    def make_room(self, memory_bytes_max: int) -> bool:
+    def make_room(self, memory_bytes_max: int, ages: Ages) -> bool:
         """Remove idle ids before their time if this coordinator nearly has `memory_bytes_max`, or the most that a partition can store.
 
         Returns whether it has looked at its ids, which takes time.
@@ -160,25 +160,28 @@ class Leader:
         fullness = machine.fullness(memory_bytes_max)
         if fullness < CROWDED_SHARE:
             return False
-        idle_since_ms = self._wall_time_ms() - IDLE_MS_MIN
-        names = making_room(machine.transactions.values(), fullness, idle_since_ms)
+        transactions: Collection[Transaction] = machine.transactions.values()
+        if ages.stretches:
+            transactions = [one._replace(updated_ms=ages.dated_ms(one.updated_ms)) for one in transactions]
+        names = making_room(transactions, fullness, ages.passed_ms - IDLE_MS_MIN)
         if names:
-            idle_s = (self._wall_time_ms() - machine.transactions[names[-1]].updated_ms) // 1000
+            idle_s = ages.age_ms(machine.transactions[names[-1]].updated_ms) // 1000
             log.info("%d transactional ids such as %.200r make room for new ones; they were unused for %d s or more", len(names), names[-1], idle_s)
-            self._expire_next(names, idle_since_ms)
+            self._expire_next([machine.transactions[name] for name in names])
         return True
 
-    def _expire_next(self, idle: list[str], idle_since_ms: int) -> None:
+    def _expire_next(self, idle: list[Transaction]) -> None:
         """Delete some of `idle`, and the next ones when the last of these is gone. After an error, the next `expire` finds the rest."""
-        machine, names = self.machine, idle[-EXPIRED_AT_ONCE:]
+        machine, chosen = self.machine, idle[-EXPIRED_AT_ONCE:]
         del idle[-EXPIRED_AT_ONCE:]
 
         def done(name: str, _: bool) -> None:
-            if idle and name == names[-1]:
-                self._clock.call_soon(partial(self._expire_next, idle, idle_since_ms))
+            if idle and name == chosen[-1].transactional_id:
+                self._clock.call_soon(partial(self._expire_next, idle))
 
-        for name in names:
-            machine.shard.submit(name, partial(machine.expire, name, idle_since_ms), partial(done, name), partial(_not_changed, name))
+        for one in chosen:
+            name = one.transactional_id
+            machine.shard.submit(name, partial(machine.expire, name, one.updated_ms), partial(done, name), partial(_not_changed, name))
 
 
 def _call_all(waiting: list[Callable[[], None]]) -> None:

@@ -323,10 +323,10 @@ class TransactionMachine:
             return Outcome(Answer())
         return self._fence(known, new_producer_id, now_ms, Answer())
 
-    def expire(self, transactional_id: str, idle_since_ms: int) -> Outcome[bool]:
-        """Delete the transactional id if it was unused since `idle_since_ms`."""
+    def expire(self, transactional_id: str, updated_ms: int) -> Outcome[bool]:
+        """Delete the transactional id if its last use is still that of `updated_ms`."""
         known = self.transactions.get(transactional_id)
-        if known is None or known.state not in IDLE or known.updated_ms >= idle_since_ms:
+        if known is None or known.state not in IDLE or known.updated_ms != updated_ms:
             return Outcome(False)
         return Outcome(True, (Write(encode_key(transactional_id), None),))
 

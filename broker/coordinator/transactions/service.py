@@ -23,6 +23,7 @@ from broker.coordinator.transactions.markers import MarkerReceiver, MarkerSender
 from broker.coordinator.transactions.state import DECIDED, NO_PRODUCER_ID, VERSION_EPOCH_BUMP, TopicPartition, Transaction
 from broker.coordinator.transactions.verifier import Verifier
 from broker.coordinator.transactions.wire import METHOD_MARKERS, decode_questions, encode_errors
+from broker.io.ages import Ages
 from broker.io.steps import CHANGE, TURN, Steps, run_steps
 from broker.partition.verification import TransactionQuestion
 from broker.settings import int_setting
@@ -56,7 +57,7 @@ class ServiceParts(NamedTuple):
     wall_time_ms: Callable[[], int]
     settings: Mapping[str, object]
     allocate: Callable[[Callable[[int | None], None]], None]
-    passed_ms: Callable[[], int] | None = None  # the time by which ids and transactions expire, if that is not `wall_time_ms`
+    ages: Callable[[], Ages] | None = None  # the measure by which ids and transactions expire, if that is not `wall_time_ms`
 
 
 class TransactionService:
@@ -119,27 +120,27 @@ class TransactionService:
         self._ticks += 1
         expiration_ms = int_setting(self._parts.settings, "transactional.id.expiration.ms")
         leaders = self._leading_here()
-        passed_ms = (self._parts.passed_ms or self._parts.wall_time_ms)()
-        run_steps(self._abort_all(leaders, passed_ms), self._clock.call_soon)
+        ages = self._parts.ages() if self._parts.ages is not None else Ages(self._parts.wall_time_ms())
+        run_steps(self._abort_all(leaders, ages), self._clock.call_soon)
         expiry_interval_ms = int_setting(self._parts.settings, "transaction.remove.expired.transaction.cleanup.interval.ms")
         if self._is_due(min(expiry_interval_ms, EXPIRY_INTERVAL_MS_MAX)):
             for leader in leaders:
-                leader.expire(passed_ms - expiration_ms)
+                leader.expire(ages, expiration_ms)
         if self._is_due(ROOM_INTERVAL_MS):
-            run_steps(self._make_room(leaders), self._clock.call_soon)
+            run_steps(self._make_room(leaders, ages), self._clock.call_soon)
 
     def _is_due(self, interval_ms: int) -> bool:
         """Return whether work with this interval belongs to the current tick."""
         return self._ticks % max(1, interval_ms // self._tick_ms) == 0
 
-    def _make_room(self, leaders: list[Leader]) -> Steps[None]:
+    def _make_room(self, leaders: list[Leader], ages: Ages) -> Steps[None]:
         memory_bytes_max = self.coordinators.share_bytes() if leaders else 0
         for leader in leaders:
-            if leader.make_room(memory_bytes_max):
+            if leader.make_room(memory_bytes_max, ages):
                 yield TURN
 
-    def _abort_all(self, leaders: list[Leader], passed_ms: int) -> Steps[None]:
-        for transaction in (one for leader in leaders for one in leader.take_timed_out(passed_ms)):
+    def _abort_all(self, leaders: list[Leader], ages: Ages) -> Steps[None]:
+        for transaction in (one for leader in leaders for one in leader.take_timed_out(ages)):
             self._abort_timed_out(transaction.transactional_id, (transaction.producer_id, transaction.epoch))
             yield max(CHANGE, len(transaction.partitions) // 2)
 

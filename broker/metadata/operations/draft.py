@@ -90,6 +90,7 @@ class ControllerPolicy:
     broker_settings: Callable[[], Mapping[str, object]] = dict
     keep_deleted_ms: Callable[[], int] = lambda: 0
     wall_time_ms: Callable[[], int] = lambda: 0
+    passed_ms: Callable[[], int] = lambda: 0  # see `ClusterTime`
     leader_epoch: Callable[[GroupId], int] = lambda group: 0  # the highest one that this node knows
     has_issuer: bool = False  # users with bearer tokens can log in, whom the cluster does not store
 

@@ -20,7 +20,7 @@ class CreateToken(OperationBase, frozen=True, omit_defaults=True):
     token: DelegationToken
 
     def execute(self, draft: Draft) -> OperationResult:
-        now_ms = min(self.token.issued_ms, draft.policy.wall_time_ms())  # one wrong clock removes nothing
+        now_ms = min(self.token.issued_ms, draft.policy.passed_ms())  # wrong clocks remove nothing
         tokens = draft.image.tokens.values()
         expired = tuple(one.token_id for one in tokens if one.expiry_ms <= now_ms)
         requesters = [one.requester for one in tokens if one.expiry_ms > now_ms]

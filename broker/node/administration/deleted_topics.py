@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from broker.io.ages import UNKNOWN, Ages
 from broker.io.tasks import OneAtATime
 from broker.metadata.image import TopicImage, TrashedTopic
 from broker.metadata.operations.operations import EmptyTrash, RestoreTopic
@@ -52,14 +53,17 @@ class DeletedTopics:
 
     def listed(self) -> Sequence[Json]:
         """The topics that can be restored, those that were deleted first at the top."""
-        keep_ms, now_ms = int_setting(self._base.settings, KEEP_DELETED), self._base.wall_time_ms()
+        keep_ms = int_setting(self._base.settings, KEEP_DELETED)
+        ages = self._base.time.ages()
+        if ages.passed_ms == UNKNOWN:
+            ages = Ages(self._base.wall_time_ms())
         return [
             {
                 "topic": one.topic.name,
                 "topic_id": topic_id.hex(),
                 "partitions": len(one.topic.partitions),
-                "deleted_seconds_ago": max(0, now_ms - one.deleted_ms) // 1000,
-                "seconds_left": max(0, one.deleted_ms + keep_ms - now_ms) // 1000,
+                "deleted_seconds_ago": max(0, ages.age_ms(one.deleted_ms)) // 1000,
+                "seconds_left": max(0, keep_ms - ages.age_ms(one.deleted_ms)) // 1000,
             }
             for topic_id, one in self._base.image().trash.items()
         ]
@@ -98,8 +102,9 @@ class DeletedTopics:
         if not trash or self._emptying.is_running() or now_ms < self._next_ms or not self._base.machine.serving:
             return
         self._next_ms = now_ms + CHECK_EVERY_MS
-        oldest_ms = self._base.time.passed_ms() - int_setting(self._base.settings, KEEP_DELETED)
-        ended = tuple(topic_id for topic_id, one in trash.items() if one.deleted_ms <= oldest_ms)
+        ages = self._base.time.ages()
+        keep_ms = int_setting(self._base.settings, KEEP_DELETED)
+        ended = tuple(topic_id for topic_id, one in trash.items() if ages.age_ms(one.deleted_ms) >= keep_ms)
         if not ended and now_ms >= self._next_early_ms and (early := self._on_short_disk(trash)) is not None:
             ended, self._next_early_ms = (early.topic_id,), now_ms + SPACE_SHOWN_MS
             log.warning("a disk is nearly full: deleting the data of the deleted topic %s early", early.name)

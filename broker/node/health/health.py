@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from broker.backup.archive import moment
 from broker.config import WORKER_STRIDE, HealthCheckConfig
 from broker.io import audit
-from broker.io.cluster_time import UNKNOWN
+from broker.io.ages import UNKNOWN
 from broker.metadata.image import MetadataImage
 from broker.metadata.tasks import REPLACE, running_task
 from broker.node.health import own_check
@@ -195,6 +196,7 @@ class Health:
             held=self._own_held(),
             notices=tuple(self._transactions.notices),
             topic_bytes=self._own_topic_bytes(),
+            clock=base.time.history.report(),
         )
 
     def task_notes(self) -> Mapping[int, str]:
@@ -302,6 +304,11 @@ class Health:
             text = "nothing is deleted by age, because the clocks of a majority of the machines cannot be read"
             action = "start the missing nodes, or remove those that stay away; retention.bytes still acts (docs/operations/differing-nodes.md)"
             found.append(Problem("age_unknown", NOTICE, text, action))
+        if self._base.time.doubted_ms():
+            passed = moment(self._base.time.passed_ms())
+            text = f"for up to an hour, deletions by age take the time for {passed}, because the clocks have stepped ahead or the nodes were down"
+            action = "correct the clocks within this hour if they are wrong; retention.bytes still acts (docs/operations/differing-nodes.md)"
+            found.append(Problem("clock_in_doubt", NOTICE, text, action))
         reported = [notice for received in self.neighbours.reports().values() for notice in received.report.notices]
         return [*found, *held_notices(self.held().values()), *self._transactions.notices, *reported]
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
+from broker.io.clock_history import ClockReport
 from broker.io.cluster_time import ClusterTime
 from broker.io.links import Links
 from broker.io.tasks import Tasks
@@ -56,6 +57,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     held: tuple[Held, ...] = ()
     notices: tuple[Problem, ...] = ()
     topic_bytes: int | None = None  # of its replicas; None while unknown
+    clock: ClockReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +158,7 @@ class Neighbours:
             return  # it is stopping, or has another version; its last report expires
         now_ms = self._clock.now_ms()
         ahead_ms = report.wall_ms - (self._time.own_ms() - (now_ms - sent_ms) // 2)
-        self._time.note(node, report.wall_ms, sent_ms)
+        self._time.note(node, report.wall_ms, sent_ms, report.clock)
         self._received[node] = Received(report, now_ms, now_ms - sent_ms, ahead_ms)
 
     async def _ask_why(self, node: int, address: str) -> None:

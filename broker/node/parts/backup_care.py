@@ -7,9 +7,10 @@ from collections.abc import Callable, Set
 from broker.backup.archive import BackupError, Manifest
 from broker.backup.checking import Checker
 from broker.backup.collecting import Collector
-from broker.backup.keeping import check_clock, collection_pause_ms
+from broker.backup.keeping import CLOCK_AHEAD_MS_MAX, check_clock, collection_pause_ms
 from broker.backup.rounds import Rounds
-from broker.io.cluster_time import UNKNOWN, VALID_MS
+from broker.io.ages import UNKNOWN
+from broker.io.cluster_time import VALID_MS
 from broker.io.tasks import OneAtATime
 from broker.node.parts.base import NodeBase
 from broker.node.parts.remote import Remote
@@ -56,7 +57,9 @@ class BackupCare:
         if last is None or last.keep_ms != self._base.remote.backup_keep_ms:
             return  # all backups stay until one was made with this cluster's history and setting
         awaits_clocks = now_ms < self._clocks_due_ms and self._base.time.passed_ms() == UNKNOWN
-        if last.number != self._collected and now_ms >= self._collect_ms and not awaits_clocks:
+        is_due = last.number != self._collected and now_ms >= self._collect_ms
+        doubts_clocks = self._base.time.doubted_ms() > CLOCK_AHEAD_MS_MAX
+        if is_due and not awaits_clocks and not doubts_clocks:
             self._jobs.maybe_start(lambda: self._collect(last), key="collect")
         if last.history != self._checked_history:  # the prefix may have been emptied
             self._checked_history = last.history
@@ -73,8 +76,9 @@ class BackupCare:
 
     async def _collect(self, last: Manifest) -> None:
         try:
-            check_clock(last.time_ms, self._base.time.passed_ms())
-            await self._collector.collect(last)
+            ages = self._base.time.ages()
+            check_clock(ages.dated_ms(last.time_ms), ages.passed_ms)
+            await self._collector.collect(last, ages)
         except (BackupError, BucketError) as error:
             self._collect_ms = self._base.clock.now_ms() + self._limits.probe_ms
             if not self._stopped:

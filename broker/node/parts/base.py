@@ -25,6 +25,7 @@ from broker.metadata.operations.machine import MetadataMachine
 from broker.network.phases import Sampler
 from broker.network.pressure import Pressure
 from broker.network.stats import NetworkStats
+from broker.node.parts.clock_file import ClockFile
 from broker.partition.schemas import SchemaChecks
 from broker.settings import int_setting
 from broker.settings.live import LiveSettings, static_settings
@@ -76,6 +77,8 @@ class NodeBase:
             settings = replace(settings, buffer_bytes=SMALL_BUFFER_BYTES)
         self.store = WalStore.open(self.files, self.directory, settings, newest_timestamp, self.wall_time_ms)
         self.store.access.now_ms = self.clock.now_ms
+        self.clock_file = ClockFile(self.files, self.directory, self.time.history)
+        self.clock_file.open(self.clock.now_ms())
         self.quarantine = beside_segments(self.files, self.directory, "quarantine")
         self.incarnation = self._last_incarnation() + 1  # stored by `begin_incarnation`
         self.disk = environment.open_disk()

@@ -112,7 +112,7 @@ class Member:
 
         self.remote = Remote(base)
         self.transactions, self.coordination = self._coordinators(base)
-        self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.time.passed_ms, lambda: base.store.disk_full)
+        self.retention = Retention(int_setting(base.settings, "log.retention.check.interval.ms"), base.time.ages, lambda: base.store.disk_full)
         self._large_batches = LargeBatches(base.controller, base.image, base.tasks)
         self._tier_settings = TierSettings(config.remote.url)
         context = self._partition_context(base)
@@ -153,7 +153,7 @@ class Member:
         self._ranges = RangeSwitch(store, base.disk, base.controller, base.image, base.tasks)
         self.cleaning = Cleaning(
             clock,
-            base.time.passed_ms,
+            base.time.ages,
             base.settings,
             self._agreement.removable,
             self._holders,
@@ -183,13 +183,11 @@ class Member:
         self._serve_calls(base.links)
 
     def _coordinators(self, base: NodeBase) -> tuple[TransactionCalls, Coordination]:
-        passed_ms = base.time.passed_ms
-        surroundings = NodeContext(base.node_id, base.clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles, passed_ms)
+        ages = base.time.ages
+        surroundings = NodeContext(base.node_id, base.clock, base.wall_time_ms, base.settings, base.image, base.leaders, base.troubles, ages)
         transactions = TransactionCalls(surroundings, self._partition, self.driver.calls, base.links, base.controller, base.tasks, base.incarnation)
         internal_topics = InternalTopics(base.controller, base.image, base.settings)
-        coordination = Coordination(
-            internal_topics, base.image, base.settings, base.clock, base.wall_time_ms, troubles=base.troubles, passed_ms=passed_ms
-        )
+        coordination = Coordination(internal_topics, base.image, base.settings, base.clock, base.wall_time_ms, troubles=base.troubles, ages=ages)
         coordination.add(TRANSACTIONS_TOPIC, transactions.observe)
         coordination.groups.fit_to_budget(base.memory, "group requests")
         transactions.service.coordinators.fit_to_budget(base.memory, "transaction requests")
@@ -228,6 +226,7 @@ class Member:
         essential: list[Job] = [self._watch_groups, self._watch_meta, self._repair.run, lambda _: self._reassignments.remove_moved()]
         optional: list[Job] = [
             self.clocks.run,
+            partial(self._base.clock_file.maybe_save, self._base.disk),
             self.copying.run,
             self._unreachable.run,
             self._producer_sweep.run,
@@ -238,7 +237,7 @@ class Member:
         optional += [lambda _: self._deletions.run(), self._agree, self._reconcile, self._delete_old, self._scrub, self._compact, self.mirrors.run]
         optional += [self.shares.table.sweep, self.slow_disk.run, self._slow_cpu.run, self.limping.keep_aside]
         optional += [self._tier, self.remote.prefix.run, self.restores.run, partial(self.shares.holds.measure, self.replicas.by_id)]
-        optional += [partial(self.shares.expiry.run, self._base.time.passed_ms)]
+        optional += [self.shares.expiry.run]
         optional += [self._backups.run] if self._backups is not None else []
         return Housekeeping(self._base.clock, essential, self._base.failure.fail, optional, self.replicas.by_id, self._base.is_starved)
 
@@ -294,7 +293,7 @@ class Member:
             node_id=base.node_id,
             clock=base.clock,
             wall_time_ms=base.wall_time_ms,
-            passed_ms=base.time.passed_ms,
+            ages=base.time.ages,
             image=base.image,
             partitions=self.replicas.by_id,
             links=base.links,
@@ -328,7 +327,7 @@ class Member:
             self.tiering.run(now_ms)
 
     def _shares(self, base: NodeBase, partitions: PartitionContext) -> ShareService:
-        context = ShareContext(partitions, base.image, base.settings, base.memory, base.troubles)
+        context = ShareContext(partitions, base.image, base.settings, base.memory, base.troubles, base.time.ages)
         cluster = Cluster(Peers(base.node_id, base.leaders, base.links), self.coordination.groups, base.controller, base.tasks)
         return ShareService(context, cluster, self.replicas.by_id, self._partition)
 
@@ -458,6 +457,7 @@ def _policy(base: NodeBase, driver: Driver, unfit: Callable[[], frozenset[int]])
         broker_settings=lambda: base.settings,
         keep_deleted_ms=lambda: int_setting(base.settings, KEEP_DELETED),
         wall_time_ms=base.wall_time_ms,
+        passed_ms=base.time.passed_ms,
         has_issuer=base.config.issuer is not None,
     )
 

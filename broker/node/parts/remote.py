@@ -24,7 +24,7 @@ class Remote:
         self.tier_store = Store(requests, self.prefix.ownership)
         self.backup_store = Store(requests, self.prefix.ownership)
         self.saving_store = Store(requests, self.prefix.deputy)
-        self._reader = PinReader(False, 0, base.time.passed_ms)
+        self._reader = PinReader(False, 0, base.time.ages)
         read = self._reader.read if base.remote.url else None
         self.pins = Pins(self.backup_store, base.clock, read, history=lambda: history_checksum(history_of(base.image(), self.backup_store.url)))
         self.configure(base.remote)

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from broker.io.ages import Ages
 from broker.io.helper import Channel
 from broker.partition.cleaning.compaction import Plan
 from broker.partition.cleaning.last_markers import Census
@@ -63,6 +64,7 @@ class LogCleaner:
     """
 
     __slots__ = (
+        "_ages",
         "_alone",
         "_clock",
         "_done",
@@ -70,7 +72,6 @@ class LogCleaner:
         "_groups",
         "_job",
         "_name",
-        "_now_ms",
         "_partition",
         "_scan_offset",
         "_segments",
@@ -83,7 +84,7 @@ class LogCleaner:
     )
 
     def __init__(
-        self, partition: Partition, scope: Scope, now_ms: int, limits: Limits, clock: Clock, start_helper: Callable[[], Channel] | None, shared: bool
+        self, partition: Partition, scope: Scope, ages: Ages, limits: Limits, clock: Clock, start_helper: Callable[[], Channel] | None, shared: bool
     ) -> None:
         """`now_ms`: wall clock. `start_helper` starts a process for the work; None where that is not possible. `shared`: other brokers have a
         replica, even if it is no member of the group now."""
@@ -100,9 +101,9 @@ class LogCleaner:
         self._groups: list[tuple[int, int, bool]] = []
         self._job: RewriteJob | None = None
         self._start_offset = self._end_offset = scope.start_offset
-        self._now_ms = now_ms
+        self._ages = ages
         self._alone = not self.thins and not shared and self._is_alone()
-        plan = self._plan(limits, now_ms)
+        plan = self._plan(limits)
         self._scan_offset = plan.scan_offset
         self._work: Work
         if start_helper is not None and sum(segment.size_bytes for segment in self._segments) >= HELPER_BYTES:
@@ -111,13 +112,13 @@ class LogCleaner:
             pause_ms = int(1000 * STEP_BYTES / limits.bytes_per_second) if limits.bytes_per_second > 0 else 0
             self._work = LocalWork(plan, limits.max_table_bytes, max(PAUSE_MS, pause_ms), self._warn)
 
-    def _plan(self, limits: Limits, now_ms: int) -> Plan:
+    def _plan(self, limits: Limits) -> Plan:
         end_offset = self._segments[-1].end_offset
         producers = self._partition.producers
         active = {producer_id: frozenset(batch.base_offset for batch in entry.batches) for producer_id, entry in producers.applied.items()}
         if self.thins:
             return Plan(0, end_offset, producers=active, shares_below=self._partition.shares.whole_number, thins_to=self._partition.kept)
-        removable = removable_below(self._segments, self._partition.config, now_ms)
+        removable = removable_below(self._segments, self._partition.config, self._ages)
         if not self._alone:
             removable = min(removable, limits.removable_below)
         aborted = producers.transactions.aborted.ranges(end_offset)
@@ -188,7 +189,7 @@ class LogCleaner:
             return
         stops = [*(segment.first_index for segment in self._segments[1:]), self._stop_index]
         at = 0
-        for count in groups_of(self._segments, end_offset, self._partition.config, self._now_ms):
+        for count in groups_of(self._segments, end_offset, self._partition.config, self._ages):
             last = at + count - 1
             self._groups.append((self._segments[at].first_index, stops[last], self._segments[last].end_offset <= end_offset))
             at += count

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
+from broker.io.ages import Ages
 from broker.partition.config import TopicConfig
 
 
@@ -80,30 +81,32 @@ def scope_of(
     return Scope(count, start_offset, share + overdue)
 
 
-def removable_below(segments: Sequence[Segment], config: TopicConfig, now_ms: int) -> int:
+def removable_below(segments: Sequence[Segment], config: TopicConfig, ages: Ages) -> int:
     """Return the offset below which tombstones were compacted at least delete.retention.ms ago."""
     offset = 0
     for segment in segments:
-        if segment.rewritten_ms < 0 or now_ms - segment.rewritten_ms < config.delete_retention_ms:
+        if segment.rewritten_ms < 0 or ages.age_ms(segment.rewritten_ms) < config.delete_retention_ms:
             break
         offset = segment.end_offset
     return offset
 
 
-def groups_of(segments: Sequence[Segment], covered: int, config: TopicConfig, now_ms: int) -> list[int]:
+def groups_of(segments: Sequence[Segment], covered: int, config: TopicConfig, ages: Ages) -> list[int]:
     """Return how many of the `segments` are written together, one number for each new segment: as many as fit segment.bytes. Only those with records
     below `covered`; the last of them may have others, too, and is written by itself.
 
     A new segment counts as compacted when its newest part was. So only segments of the same period are combined: otherwise each pass would make the
-    tombstones of a small log young again, and they would never go.
+    tombstones of a small log young again, and they would never go. A segment with the time of a wrong clock stays alone until it is old.
     """
     found: list[int] = []
-    size = period = 0
+    size = 0
+    period: int | None = None
     for segment in segments:
         if segment.first_offset >= covered:
             break
-        before, period = period, _period(segment, config.delete_retention_ms, now_ms)
-        if found and period == before and size + segment.size_bytes <= config.segment_bytes and segment.end_offset <= covered:
+        before, period = period, _period(segment, config.delete_retention_ms, ages)
+        is_same_period = period is not None and period == before
+        if is_same_period and size + segment.size_bytes <= config.segment_bytes and segment.end_offset <= covered:
             found[-1] += 1
             size += segment.size_bytes
         else:
@@ -118,7 +121,11 @@ def dirty_ratio(segments: Sequence[Segment]) -> float:
     return dirty / max(1, sum(segment.size_bytes for segment in segments))
 
 
-def _period(segment: Segment, length_ms: int, now_ms: int) -> int:
-    """Number of the period in which the segment was first compacted; -1 for all segments that are older than a period."""
-    compacted_ms = segment.rewritten_ms if 0 <= segment.rewritten_ms < now_ms else now_ms
-    return -1 if now_ms - compacted_ms >= length_ms else compacted_ms // length_ms
+def _period(segment: Segment, length_ms: int, ages: Ages) -> int | None:
+    """Number of the period in which the segment was first compacted; -1 for all segments that are older than a period, None if it is misdated."""
+    now_ms = ages.passed_ms
+    dated_ms = ages.dated_ms(segment.rewritten_ms)
+    compacted_ms = dated_ms if 0 <= dated_ms < now_ms else now_ms
+    if now_ms - compacted_ms >= length_ms:
+        return -1
+    return compacted_ms // length_ms if dated_ms == segment.rewritten_ms else None

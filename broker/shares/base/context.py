@@ -6,6 +6,7 @@ import logging
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping
 
+from broker.io.ages import Ages
 from broker.io.timer_wheel import TimerWheel
 from broker.memory import MemoryBudget
 from broker.metadata.image import MetadataImage
@@ -54,12 +55,14 @@ class ShareContext:
         settings: Mapping[str, object],
         budget: MemoryBudget,
         troubles: Troubles | None = None,
+        ages: Callable[[], Ages] | None = None,
     ) -> None:
         self.troubles = troubles or Troubles()
         self.problems = GroupProblems()
         self.node = node
         self.clock = node.clock
         self.wall_time_ms = node.wall_time_ms
+        self.ages = ages or (lambda: Ages(node.wall_time_ms()))
         self.image = image
         self.broker_settings = settings
         self.budget = budget

@@ -106,6 +106,8 @@ class Queue:
         """The windows were last used at this time."""
         self.looked_ms = 0
         """The queue has last looked for due jobs at this wall time."""
+        self.checked_stretches: tuple[int, ...] = ()
+        """`end_wrong_delays` has looked for the times of the wrong clocks that began with these."""
         self._ask_for_tokens = ask_for_tokens
         self._reclaim_until_ms = 0
         self._tick_ms = 0

@@ -10,6 +10,7 @@ from broker.shares.base.context import ShareContext
 from broker.shares.base.topics import is_index
 from broker.shares.delivery.partition_queues import NewQueue, PartitionQueues
 from broker.shares.delivery.queue import Queue
+from broker.shares.delivery.wrong_delays import end_wrong_delays
 from broker.shares.state.ledger import RUNS_PER_STEP
 from chronik._kafka.errors import ErrorCode, KafkaError
 from wal.entry import GroupId
@@ -63,6 +64,7 @@ class QueueTable:
             return
         self._next_ms = now_ms + SWEEP_MS
         self._context.forget_deleted_queues(self._partitions)
+        ages = self._context.ages()
         size = 0
         letter_runs = 0
         for partition in [one for one in self._partitions.values() if one.shares.groups]:
@@ -74,6 +76,7 @@ class QueueTable:
                 for queue in list(self.led(partition).queues.values()):
                     while queue.open and queue.trim():
                         yield LOOK * RUNS_PER_STEP
+                    yield from end_wrong_delays(queue, ages)
                     queue.look_ahead()
             yield LOOK * len(partition.shares.groups)
         self.stored_bytes = size

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
 
 from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.share.group import ShareGroup
@@ -60,8 +59,7 @@ class GroupExpiry:
         self._unused = PeerCall(cluster.peers, "share.unused", list[str], dict[str, int], self._serve_unused)
         self._expire = PeerCall(cluster.peers, "share.expire", tuple[str, int], bool, self._serve_expire)
 
-    def run(self, passed_ms: Callable[[], int], now_ms: int) -> None:
-        """`passed_ms` returns the cluster's time."""
+    def run(self, now_ms: int) -> None:
         context = self._context
         if not is_finalized(context.image(), RELEASE_0_7):
             context.shut_out.clear()
@@ -70,7 +68,7 @@ class GroupExpiry:
             self._making_room.maybe_start(self._make_room)
         if now_ms >= self._next_check_ms:
             self._next_check_ms = now_ms + int_setting(context.broker_settings, "offsets.retention.check.interval.ms")
-            self._checking.maybe_start(partial(self._check_all, passed_ms()))
+            self._checking.maybe_start(self._check_all)
 
     # On the leader of a partition that has no room
 
@@ -84,8 +82,10 @@ class GroupExpiry:
         with suppress(KafkaError):  # the newcomers ask again, and health shows that they wait
             queues = self._table.get(partition_id)
             unused = await self._find_unused(queues)
-            for group in sorted(unused, key=unused.__getitem__):
-                is_recent = self._context.wall_time_ms() - unused[group] < UNUSED_MS_MIN
+            ages = self._context.ages()
+            unused_ms = {group: ages.age_ms(used_ms) for group, used_ms in unused.items()}
+            for group in sorted(unused, key=unused_ms.__getitem__, reverse=True):
+                is_recent = unused_ms[group] < UNUSED_MS_MIN
                 if is_recent or queues.free_places >= len(newcomers - queues.queues.keys()):
                     queues.lacks_unused_groups = False
                     return
@@ -115,20 +115,21 @@ class GroupExpiry:
         name, used_ms = question
         return await self._maybe_delete(name, used_ms, "a new group needs its place in a partition", drops_due_jobs=True)
 
-    async def _check_all(self, passed_ms: int) -> None:
+    async def _check_all(self) -> None:
         machines = self._cluster.coordinators.leading()
         groups = [group for machine in machines for group in machine.managed.groups.values() if isinstance(group, ShareGroup)]
         for group in groups:
             with suppress(KafkaError):  # the next check tries again
-                await self._check(group, passed_ms)
+                await self._check(group)
             await sleep(self._context.clock, 0)
 
-    async def _check(self, group: ShareGroup, passed_ms: int) -> None:
+    async def _check(self, group: ShareGroup) -> None:
         """A kept group counts as used now and then. So half of the time is left after its hold ends, or its topic is promoted."""
         if not group.is_empty():
             return
         config = GroupConfig().with_retention_of(self._context.broker_settings)
-        unused_ms = passed_ms - config.pause.age_begins_ms(group.used_ms)
+        ages = self._context.ages()
+        unused_ms = ages.passed_ms - config.pause.age_begins_ms(ages.dated_ms(group.used_ms))
         is_due = 2 * unused_ms >= config.retention_ms
         if not group.used_ms or (is_due and self._is_kept(group)):
             await self._cluster.run(group.group_id, ShareGroup.note_use)

@@ -7,6 +7,7 @@ from functools import partial
 from types import SimpleNamespace, coroutine
 from typing import TYPE_CHECKING, Any
 
+from broker.io.ages import Ages
 from broker.partition.cleaning.cleaner import Step
 from broker.partition.cleaning.table import KEY_BYTES
 from broker.replicas.agreement import METHOD_MARKERS, Agreement
@@ -30,9 +31,11 @@ class Chores:
         settings = {"log.cleaner.backoff.ms": 1, "log.cleaner.dedupe.buffer.size": KEY_BYTES * node.random.choice((8, 1000, 1000))}
         self.settings = settings
         holders = node.cluster.holders.__getitem__
-        self.retention = Retention(2 * TURN_MS, node.wall_time_ms)
+        self.retention = Retention(2 * TURN_MS, lambda: Ages(node.wall_time_ms()))
         self.agreement = Agreement(node.driver, self, self, holders)  # type: ignore[arg-type]
-        self.cleaning = Cleaning(self._fast, node.wall_time_ms, settings, self.agreement.removable, holders, last_markers=self.agreement.last_markers)
+        self.cleaning = Cleaning(
+            self._fast, lambda: Ages(node.wall_time_ms()), settings, self.agreement.removable, holders, last_markers=self.agreement.last_markers
+        )
         self._ranges_from_us = node.id * 1_000_000 * (node.cluster.seed % 3)  # as in an upgrade: gap frames first, and not all nodes at once
         node.disk.writing_reads = {Step: "compaction"}
         self._clock.call_later(TURN_MS, self._turn)

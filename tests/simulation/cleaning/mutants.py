@@ -41,12 +41,12 @@ def _retention_counts(**shorter: int) -> list[Patch]:
 
 
 def _tombstone_goes_before_its_time() -> list[Patch]:
-    return [(scope, "removable_below", lambda segments, config, now_ms: segments[-1].end_offset)]
+    return [(scope, "removable_below", lambda segments, config, ages: segments[-1].end_offset)]
 
 
 def _tombstone_goes_without_agreement() -> list[Patch]:
     original = LogCleaner._plan
-    return [(LogCleaner, "_plan", lambda cleaner, limits, now_ms: original(cleaner, limits._replace(removable_below=1 << 62), now_ms))]
+    return [(LogCleaner, "_plan", lambda cleaner, limits: original(cleaner, limits._replace(removable_below=1 << 62)))]
 
 
 def _removed_replica_is_not_waited_for() -> list[Patch]:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from broker.backup.archive import Archive
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC, TRANSACTIONS_TOPIC
+from broker.node.parts.clock_file import CLOCK_FILE
 from tests.simulation.backup.cluster import BROKERS, TINY, BucketCluster
 from tests.simulation.backup.ledger_job import GROUP, LedgerJob
 from tests.simulation.invariants import Broken
@@ -18,6 +19,7 @@ USUAL = {
     **BROKERS,
     "offsets.retention.minutes": "10079",  # below the default, so that their age alone decides
     "offsets.retention.check.interval.ms": "1000",
+    "transaction.remove.expired.transaction.cleanup.interval.ms": "1000",
     "log.message.timestamp.after.max.ms": str(1 << 60),
 }
 SHORTER = {
@@ -102,12 +104,28 @@ class OddNode(BucketCluster):
             producers[0].paused = True
         for _ in range(2):
             self._wait_for_backup()
-            for process in self.cluster.nodes.values():
-                process.time_shift_ms += DAY_MS
-            self._pass(1)
+            self._let_a_day_pass()
         self._wait_for_backup()
         self.kept = self._stored()
         assert {kind for kind, _ in self.kept} == {"records", "offsets", "transactional id", "deleted topic", "backup"}
+
+    def _let_a_day_pass(self):
+        """Nodes that do not know when they last ran believe their clocks at once."""
+        processes = list(self.cluster.nodes.values())
+        self._stop(processes)
+        for process in processes:
+            process.time_shift_ms += DAY_MS
+            process.files.remove(f"data/{CLOCK_FILE}")
+        self._start(processes)
+
+    def _stop(self, processes):
+        for process in processes:
+            process.crash("all")
+
+    def _start(self, processes):
+        for process in processes:
+            process.start()
+        self._wait("the nodes", lambda: all(process.serving for process in processes))
 
     def _commit(self):
         job = LedgerJob(self.cluster, 0, rest_us=SECOND_US // 10, commit_rate=1)
@@ -129,9 +147,8 @@ class OddNode(BucketCluster):
 
     def _restart(self, process, kafka, remote):
         self._give_file(process, kafka, remote)
-        process.crash("all")
-        process.start()
-        self._wait("the node", lambda: process.serving)
+        self._stop([process])
+        self._start([process])
 
     def _lead_everything(self):
         def leads_all():
@@ -170,4 +187,4 @@ class OddNode(BucketCluster):
 
     def _check(self):
         if lost := self.kept - self._stored():
-            raise Broken(f"DeletedByOneNode: {sorted(lost)}, with node {self.odd.id} and the steps {self.steps}")
+            raise Broken(f"DeletedEarly: {sorted(lost)}, with node {self.odd.id} and the steps {self.steps}")

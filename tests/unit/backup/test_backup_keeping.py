@@ -15,6 +15,7 @@ from broker.backup.archive import DATA, LABELS, MANIFESTS, Backup, BackupError, 
 from broker.backup.keeping import CLOCK_AHEAD_MS_MAX, check_clock, kept_numbers
 from broker.backup.pinning import PinReader
 from broker.backup.source import Response
+from broker.io.ages import Ages
 from broker.metadata.image import TrashedTopic
 from broker.metadata.records import PrefixClaimed
 from broker.partition.partition import TopicConfig
@@ -337,7 +338,7 @@ def test_no_backup_points_to_the_objects_of_a_topic_that_was_deleted_during_its_
 
 
 def test_all_kept_backups_pin_and_few_manifests_are_read(pinning):
-    reader = PinReader(True, DAY_MS, lambda: 1 << 50)
+    reader = PinReader(True, DAY_MS, lambda: Ages(1 << 50))
     before = pinning.bucket.requests
     pinned = reader.read(pinning.bucket)
     assert pinned.offsets == {A: 10, B: 5} and len(pinned.histories) == 2
@@ -350,12 +351,12 @@ def test_a_chain_of_the_last_release_pins_although_it_names_no_tiered_object(pin
     chain = msgspec.msgpack.decode(msgspec.msgpack.encode([1, 1, None, [], 3, 0, 0]), type=Chain)
     for number, chains in ((7, {A: chain}), (8, {})):
         pinning.publish(Manifest(number, "origin", "other", number, 1, b"", chains))
-    assert PinReader(True, DAY_MS, int).read(pinning.bucket).offsets[A] == 3
+    assert PinReader(True, DAY_MS, lambda: Ages(0)).read(pinning.bucket).offsets[A] == 3
 
 
 def test_the_pins_of_a_cluster_without_backups_end_with_the_longest_backup_keep(pinning):
     clock = SimpleNamespace(now_ms=DAY_MS)
-    reader = PinReader(False, 1, lambda: clock.now_ms)
+    reader = PinReader(False, 1, lambda: Ages(clock.now_ms))
     clock.now_ms += 999
     assert reader.read(pinning.bucket).offsets == {A: 10, B: 5}
     clock.now_ms += 1

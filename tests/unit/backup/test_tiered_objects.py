@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from broker.config import RemoteConfig
+from broker.io.ages import Ages, Stretch
 from broker.partition.config import TopicConfig
 from broker.partition.tier_state import TierState
 from broker.partition.transactions import AbortedIndex
@@ -130,3 +131,14 @@ def test_wal_dump_shows_the_records_of_objects_and_names_damage(tmp_path, capsys
         for damaged in (whole[:at], whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :]):
             path.write_bytes(damaged)
             assert rows(path, Exit.DAMAGE, records=True)
+
+
+def test_records_with_a_timestamp_of_a_wrong_clock_age_from_their_upload():
+    """The timestamp hides those of later records, which may be much younger."""
+    year_ms, now_ms = 365 * 86_400_000, 5_000_000
+    batch = bytes(build_batch([Record(0, year_ms, None, b"wrong"), Record(1, now_ms, None, b"right")]))
+    entries = [Entry(1, 1, EntryKind.DATA, [batch], len(batch), 0, 0, 2)]
+    name = objects.object_name("t", 0, 2, 1, bytes(16))
+    for ages, newest_ms in [(Ages(now_ms), year_ms), (Ages(now_ms, (Stretch(year_ms, year_ms, year_ms),)), now_ms)]:
+        span, _ = objects.pack_records(entries, 0, 2, AbortedIndex(), "", name, now_ms, 500, ages)
+        assert (span.max_timestamp, span.newest_ms) == (year_ms, newest_ms)

@@ -7,6 +7,7 @@ import pytest
 from broker.coordinator.runtime.internal_topics import TRANSACTIONS_TOPIC
 from broker.coordinator.runtime.renewal import KEYS_AT_ONCE, STEP_RECORDS
 from broker.coordinator.transactions.records import decode_key
+from broker.io.ages import Ages
 from broker.partition.config import TopicConfig
 from broker.replicas.retention import Retention
 from chronik._kafka.errors import ErrorCode
@@ -83,7 +84,7 @@ def test_idle_transactional_ids_stay_readable_and_copying_comes_to_rest(seed):
     idle = {f"idle-{number}" for number in range(30)}
     for name in sorted(idle):
         world.services[one.leader].init_producer(name, 60_000, None, lambda answer: None)
-    retention = Retention(1, world.clock.now_ms)
+    retention = Retention(1, lambda: Ages(world.clock.now_ms()))
 
     def check():
         partition = one.replicas[one.leader]

@@ -256,11 +256,11 @@ def test_verification(t: Steps) -> None:
 def test_only_idle_ids_expire(t: Steps) -> None:
     t.init()
     t.add((100, 0))
-    assert not t.apply(t.machine.expire(TX, t.now + 1))
+    assert not t.apply(t.machine.expire(TX, t.state.updated_ms))
     t.end((100, 0))
     t.complete()
-    assert not t.apply(t.machine.expire(TX, t.state.updated_ms))
-    assert t.apply(t.machine.expire(TX, t.now))
+    assert not t.apply(t.machine.expire(TX, t.state.updated_ms - 1))
+    assert t.apply(t.machine.expire(TX, t.state.updated_ms))
     assert TX not in t.machine.transactions
     assert t.add((100, 0)) is ErrorCode.INVALID_PRODUCER_ID_MAPPING
 
@@ -339,7 +339,7 @@ def test_new_transactional_ids_are_refused_when_the_state_is_too_large(t: Steps,
     restored.restore(t.machine.capture())
     assert (restored.size_bytes, restored.memory_bytes) == (t.machine.size_bytes, t.machine.memory_bytes)
     for name in [name for name in t.machine.transactions if name != TX]:
-        t.apply(t.machine.expire(name, t.now + 1))
+        t.apply(t.machine.expire(name, t.machine.transactions[name].updated_ms))
     assert t.apply(t.machine.init_producer("new", 5_000, None, 2_000, t.now)).error is ErrorCode.NONE
 
 

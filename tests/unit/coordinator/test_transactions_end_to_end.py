@@ -17,7 +17,7 @@ from broker.coordinator.transactions.machine import Answer, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerReceiver
 from broker.coordinator.transactions.records import encode_key, encode_value
 from broker.coordinator.transactions.state import EPOCH_MAX, Transaction, TransactionState
-from broker.io.cluster_time import UNKNOWN
+from broker.io.ages import UNKNOWN, Ages
 from broker.io.steps import CHANGE
 from broker.metadata.image import MetadataImage, TaskImage, TrashedTopic
 from broker.metadata.records import Restoration
@@ -269,7 +269,7 @@ def test_the_own_clock_of_a_coordinator_counts_without_a_usable_wall_clock(passe
     world = World(3, bumps=True, loss=0)
     _, is_open = open_transaction(world)
     for service in world.services.values():
-        service._parts = service._parts._replace(passed_ms=lambda: passed_ms)
+        service._parts = service._parts._replace(ages=lambda: Ages(passed_ms))
     if moves:
         world.fail_over((TRANSACTIONS_TOPIC, 0))
     world.clock.advance(55_000)
@@ -448,7 +448,7 @@ def test_all_idle_transactional_ids_expire_in_one_round(monkeypatch: pytest.Monk
     world.clock.advance(2_000)
     (machine,) = service.coordinators.leading()
     assert len(machine.transactions) == 10
-    service._leader_of(machine).expire(world.clock.now_ms() - 1_000)
+    service._leader_of(machine).expire(Ages(world.clock.now_ms()), 1_000)
     world.clock.advance(1_000)
     assert not machine.transactions
 
@@ -486,7 +486,7 @@ def test_idle_transactional_id_expires() -> None:
     one = world.replicated[TRANSACTIONS_TOPIC, 0]
     (machine,) = world.services[one.leader].coordinators.leading()
     assert "tx" in machine.transactions
-    world.services[one.leader]._leader_of(machine).expire(world.clock.now_ms() - 1_000)
+    world.services[one.leader]._leader_of(machine).expire(Ages(world.clock.now_ms()), 1_000)
     world.clock.advance(1_000)
     assert "tx" not in machine.transactions
     world.check()

@@ -105,3 +105,12 @@ async def test_refusals(world, monkeypatch):
     assert (await world.ask(CREATE, renewers=BOB * 21)).error_code == ErrorCode.INVALID_REQUEST
     monkeypatch.setattr("broker.metadata.operations.tokens.TOKENS_PER_REQUESTER_MAX", 1)
     assert [(await world.ask(CREATE, user)).error_code for user in ("ann", "ann", "bob")] == [0, ErrorCode.POLICY_VIOLATION, 0]
+
+
+async def test_a_clock_that_is_ahead_removes_no_token_and_issues_none_that_outlasts_it(world):
+    token = await world.ask(CREATE)
+    world.ahead_ms = 365 * 86_400_000
+    from_the_future = await world.ask(CREATE)
+    world.ahead_ms = 0
+    assert works(await world.job(token))
+    assert (await world.job(from_the_future)).transport.closing

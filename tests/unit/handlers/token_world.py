@@ -17,12 +17,13 @@ SETTINGS = {SECRET_KEY: "hush", "delegation.token.expiry.time.ms": "10000", "con
 class TokenWorld(World):
     def __init__(self):
         super().__init__(SETTINGS)
-        self.broker.wall_time_ms = self.clock.now_ms
+        self.ahead_ms = 0
+        self.broker.wall_time_ms = lambda: self.clock.now_ms() + self.ahead_ms
         self.broker.controller.submit = self.submit
 
     async def submit(self, operation, timeout_ms=0):
         old = self.broker.image
-        draft = Draft(old, ControllerPolicy(wall_time_ms=self.clock.now_ms))
+        draft = Draft(old, ControllerPolicy(wall_time_ms=self.broker.wall_time_ms, passed_ms=self.clock.now_ms))
         result = operation.execute(draft)
         self.broker.image = draft.image
         self.services.authentication.changed(old, draft.image)

@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from broker.config import WORKER_STRIDE
-from broker.io.cluster_time import ROUND_TRIP_MS_MAX, TOLERANCE_MS, UNKNOWN, VALID_MS, ClusterTime
+from broker.io.ages import UNKNOWN
+from broker.io.clock_history import TOLERANCE_MS
+from broker.io.cluster_time import ROUND_TRIP_MS_MAX, VALID_MS, ClusterTime
 from tests.support.examples import examples
 
 DAY_MS = 86_400_000

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from broker.io.ages import Ages
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.operations.draft import ControllerPolicy
 from broker.metadata.operations.operations import CreateTopics, DeleteTopics, NewTopic, Operation, TopicKey
@@ -44,7 +45,7 @@ class Node:
             leaders=self.leaders,
             clock=SimpleNamespace(now_ms=count(0, 1000).__next__),
             wall_time_ms=lambda: self.now_ms,
-            time=SimpleNamespace(passed_ms=lambda: self.now_ms),
+            time=SimpleNamespace(ages=lambda: Ages(self.now_ms)),
             settings={KEEP_DELETED: KEEP_MS},
             tasks=SimpleNamespace(spawn=lambda work: asyncio.get_running_loop().create_task(work)),
         )

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from broker.config import WORKER_STRIDE, AdminConfig
+from broker.io.clock_history import ClockReport
 from broker.node.health.differences import LASTING_MS, Differences, differences
 from broker.settings.live import ALL_BROKERS
 from cli.config import ConfigError, load, node_config
@@ -104,3 +105,13 @@ def test_health_says_when_nothing_is_deleted_by_age(node):  # noqa: F811
     assert "notices" not in view.health()[1]
     node.base.time.set_brokers([1, 2, 3])
     assert [one["code"] for one in view.health()[1]["notices"]] == ["age_unknown"]
+
+
+def test_health_says_when_the_clocks_are_in_doubt(node):  # noqa: F811
+    view = run(node)
+    now_ms = node.base.time.own_ms()
+    last_ran_ms = now_ms - 86_400_000
+    node.base.time.history.resume(ClockReport(last_ran_ms, last_ran_ms, last_ran_ms))
+    (notice,) = view.health()[1]["notices"]
+    assert notice["code"] == "clock_in_doubt"
+    assert "2027-01-14 08:00:00" in notice["reason"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
+from broker.io.ages import Ages
 from broker.io.helper import Channel
 from broker.partition.cleaning.helper import Helper
 from broker.partition.cleaning.last_markers import LastMarkers
@@ -94,7 +95,7 @@ class Node(Replica):
         self.holders = frozenset(voters)
         self.last_markers: dict[GroupId, LastMarkers] = {}
         self.cleaning = Cleaning(
-            self.timers, lambda: self.wall_ms, self.settings, self.removable, lambda _: self.holders, start, last_markers=self.last_markers
+            self.timers, lambda: Ages(self.wall_ms), self.settings, self.removable, lambda _: self.holders, start, last_markers=self.last_markers
         )
         log.advance_commit(log.last_index)
         self.commit()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from broker.io.ages import Ages
 from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.replicas.retention import Retention
@@ -18,7 +19,7 @@ class World:
     def __init__(self, config: TopicConfig) -> None:
         self.replica = Replica(config)
         self.replica.lead()
-        self.retention = Retention(INTERVAL_MS, lambda: self.replica.wall_ms)
+        self.retention = Retention(INTERVAL_MS, lambda: Ages(self.replica.wall_ms))
         self.now_ms = 0
 
     @property

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from broker.io.ages import Ages
 from broker.partition.cleaning.work import SegmentCleaner
 from broker.replicas.retention import Retention
 from tests.unit.replicas.compacted import GROUP, Node
@@ -18,7 +19,7 @@ def dirty_node() -> Node:
 
 
 def dirty_ratio(node: Node) -> float:
-    retention = Retention(1000, lambda: node.wall_ms)
+    retention = Retention(1000, lambda: Ages(node.wall_ms))
     retention.run(0, {GROUP: node.partition})
     return retention.topics[node.partition.topic].dirty_ratio
 
@@ -48,7 +49,7 @@ def test_an_unreadable_batch_counts_as_a_failure(monkeypatch: pytest.MonkeyPatch
 
 def test_the_figures_of_the_last_topic_end_with_it() -> None:
     node = dirty_node()
-    retention = Retention(1000, lambda: node.wall_ms)
+    retention = Retention(1000, lambda: Ages(node.wall_ms))
     retention.run(0, {GROUP: node.partition})
     retention.run(1000, {})
     assert not retention.topics

@@ -120,3 +120,18 @@ def test_any_value_is_a_time_or_a_value_error():
         except ValueError:
             continue
         assert 0 <= time_ms <= TIME_MS_MAX
+
+
+def test_a_backoff_of_a_clock_that_was_ahead_ends_with_its_correction_and_a_delay_stays():
+    year_ms = 365 * 86_400_000
+    bench = Bench({"share.redelivery.backoff.ms": 60_000})
+    bench.produce()
+    bench.produce(headers={0: until(bench.wall_ms + year_ms + 600_000)})
+    member = bench.join()
+    assert member.fetch() == {0: 1}
+    bench.leader("jobs").clock_ahead_ms = year_ms
+    member.acknowledge((0, 0, Verdict.RELEASE))
+    assert not member.fetch(max_wait_ms=3_000)
+    bench.leader("jobs").clock_ahead_ms = 0
+    assert member.fetch(max_wait_ms=5_000) == {0: 2}
+    assert not member.fetch(max_wait_ms=3_000)

@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from broker.io.cluster_time import UNKNOWN, ClusterTime
+from broker.io.ages import UNKNOWN
+from broker.io.cluster_time import ClusterTime
 from broker.metadata.levels import RELEASE_0_7
 from broker.node import joining
 from chronik._jobs.limits import RATE

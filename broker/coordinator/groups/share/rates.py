@@ -13,7 +13,8 @@ from broker.coordinator.groups.managed_group import ManagedGroup
 from broker.coordinator.groups.share.rate_limiter import PAUSE_MS_MIN, RateLimiter, TokenGrant
 from broker.coordinator.runtime.reader import Reader
 from broker.coordinator.runtime.writer import Writer
-from broker.io.cluster_time import TOLERANCE_MS, UNKNOWN
+from broker.io.ages import UNKNOWN
+from broker.io.clock_history import TOLERANCE_MS
 from broker.metadata.levels import RELEASE_0_8, is_finalized
 from chronik._jobs.limits import Rate
 
@@ -76,7 +77,7 @@ class GroupRates:
     def _limiter(self, topic: str) -> RateLimiter:
         if topic in self._limiters:
             return self._limiters[topic]
-        awaits_clocks = topic in self._quiet_since_ms and self._surroundings.passed_ms() == UNKNOWN
+        awaits_clocks = topic in self._quiet_since_ms and self._surroundings.ages().passed_ms == UNKNOWN
         if awaits_clocks:
             return RateLimiter(self._loaded_ms)  # makes no grant, so a better one can follow
         self._limiters[topic] = RateLimiter(self._inherited_ms(topic))
@@ -86,7 +87,7 @@ class GroupRates:
         """Return the monotonic time until which another coordinator may have made grants, or None in a new group."""
         if self._loaded_ms is None or topic not in self._quiet_since_ms:
             return self._loaded_ms
-        quiet_ms = self._surroundings.passed_ms() - self._quiet_since_ms[topic] - TOLERANCE_MS
+        quiet_ms = self._surroundings.ages().age_ms(self._quiet_since_ms[topic]) - TOLERANCE_MS
         return min(self._loaded_ms, self._surroundings.clock.now_ms() - quiet_ms)
 
     def _change(self, topic: str, since_ms: int | None) -> None:
