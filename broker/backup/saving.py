@@ -231,7 +231,7 @@ class Saver:
         upkeep = self._upkeep
         if not upkeep.keep_ms or _compacted_offset(log) <= chain.compacted_offset:
             return False
-        is_old = self._time_ms - chain.begun_ms >= upkeep.keep_ms
+        is_old = abs(self._time_ms - chain.begun_ms) >= upkeep.keep_ms  # a clock that was ahead must not put it off
         return log.size_bytes < self._limits.shared_bytes or (upkeep.settles and is_old)
 
     async def _extend(self, chain: Chain, cut: Cut) -> Chain:

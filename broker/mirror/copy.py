@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
+from broker.io.ages import FUTURE_MS
 from broker.mirror.source import NO_TOPIC_ID, Leader
 from broker.mirror.status import PartitionStatus, State, texts_of
 from broker.partition.copy_writer import CopyWriter
@@ -158,7 +159,7 @@ class Copy:
 
     def _note_progress(self) -> None:
         state, now_ms = self.writer.state, self._wall_time_ms()
-        rested_ms = now_ms - max(state.copied_ms, state.complete_ms)
+        rested_ms = now_ms - max(_unless_future(state.copied_ms, now_ms), _unless_future(state.complete_ms, now_ms))
         if rested_ms > self._tombstone_ms():
             state = replace(state, resumed_offset=self.writer.end_offset)
         if rested_ms > self._tombstone_ms() // 4:
@@ -173,7 +174,8 @@ class Copy:
 
     def _watch_tombstones(self, complete: bool) -> None:
         """Like any consumer, a copy that is behind for too long can miss a tombstone whose records it has."""
-        now_ms, since_ms = self._wall_time_ms(), self.writer.state.complete_ms
+        now_ms = self._wall_time_ms()
+        since_ms = _unless_future(self.writer.state.complete_ms, now_ms)
         if since_ms and (complete or now_ms - since_ms <= self._tombstone_ms()):
             return
         if since_ms and self.writer.end_offset:
@@ -189,7 +191,7 @@ class Copy:
     def gap(self) -> str:
         """The warning, while it is a problem for health checks. After offsets were deleted, the copy equals the source again."""
         state = self.writer.state
-        return state.warning if state.warning == TOMBSTONES_MISSED or self._wall_time_ms() - state.warned_ms < GAP_SHOWN_MS else ""
+        return state.warning if state.warning == TOMBSTONES_MISSED or abs(self._wall_time_ms() - state.warned_ms) < GAP_SHOWN_MS else ""
 
     def status(self, paused: bool) -> PartitionStatus:
         partition, stored = self.partition, self.writer.state
@@ -207,3 +209,8 @@ class Copy:
         open_offset = partition.last_stable_offset if opened else None
         newest_ms = partition.max_timestamp
         return PartitionStatus(*self.place, state, end, self.source_end, lag, lag_ms, opened, reason, stored.warning, open_offset, newest_ms)
+
+
+def _unless_future(stored_ms: int, now_ms: int) -> int:
+    """Return a stored time, or 0 if a clock that was ahead has made it. It would hide every pause of the copy until then."""
+    return stored_ms if stored_ms <= now_ms + FUTURE_MS else 0

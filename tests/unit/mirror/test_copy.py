@@ -187,6 +187,19 @@ def test_tombstones_that_may_be_missed_are_reported(days, offset, warned):
     assert bool(replica.copy.gap) == warned
 
 
+def test_a_clock_that_was_ahead_hides_no_later_pause():
+    replica = Mirrored(compacted=True)
+    replica.wall_ms += 365 * 86_400_000
+    replica.take(batch(0))
+    replica.wall_ms -= 365 * 86_400_000
+    replica.take(batch(1))
+    assert not replica.copy.gap
+    replica.wall_ms += 2 * 86_400_000
+    replica.elect()
+    replica.take(batch(5))
+    assert "deleted keys" in replica.copy.gap
+
+
 def marker(offset, commit):
     return offset.to_bytes(8, "big") + marker_batch(Marker(7, 0, 0, commit), 1)[8:]
 
