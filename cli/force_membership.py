@@ -26,6 +26,8 @@ class Members(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 def run(settings: Settings, node_id: int, members: str, dry_run: bool, yes: bool) -> int:
     """Run the command and return the exit code. The node of this data directory must be stopped, because its lock is taken."""
+    from broker.io.clock import wall_time_ms
+    from broker.io.seal import read_provenance
     from broker.metadata.joining.identity import IdentityStore, as_recovered
     from broker.replicas.forced_recovery import recover_alone, survey
     from chronik._kafka.records.reader import newest_timestamp
@@ -44,6 +46,7 @@ def run(settings: Settings, node_id: int, members: str, dry_run: bool, yes: bool
             raise DataDirectoryError(f"{directory} does not belong to a member of a cluster; use the data directory of a node that has its data")
         if identity.node_id != node_id:
             raise DataDirectoryError(f"{directory} belongs to node {identity.node_id}, not to node {node_id}; run this on node {node_id}")
+        written_ms = read_provenance(directory).written_ms
         with writing_as_the_node(config.data_dir):
             store = WalStore.open(files, directory, WalSettings(segment_bytes=config.storage.segment_size_bytes), newest_timestamp)
             try:
@@ -59,7 +62,7 @@ def run(settings: Settings, node_id: int, members: str, dry_run: bool, yes: bool
                     return Exit.UNEXPECTED
                 recovered = as_recovered(identity)
                 identities.save(recovered)  # first: if the next step fails, the former nodes are refused, and the command can be repeated
-                recover_alone(store, found, node_id, recovered.cluster_id)
+                recover_alone(store, found, node_id, recovered.cluster_id, written_ms, wall_time_ms())
             finally:
                 store.close()
     except (WalError, OSError) as error:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from broker.coordinator.transactions.machine import Answer
 from broker.coordinator.transactions.state import VERSION_EPOCH_BUMP
+from broker.coordinator.transactions.survivors import MUST_ABORT
 from broker.network.request import Request
 from broker.serving.api import Api
 from broker.serving.permissions import Need, Rule
@@ -18,6 +19,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.end_txn import EndTxnRequest, EndTxnResponse
 from chronik._kafka.security.acls import Operation, Resource
 
+FIRST_VERSION_ABORTABLE = 4
 FIRST_VERSION_EPOCH_BUMP = 5
 
 
@@ -25,7 +27,9 @@ def handle(services: Services, request: Request, body: EndTxnRequest, reply: Rep
     version = request.api_version
 
     def done(answer: Answer) -> None:
-        if answer.error:
+        if answer.error is MUST_ABORT and version >= FIRST_VERSION_ABORTABLE:
+            reply(EndTxnResponse(error_code=ErrorCode.TRANSACTION_ABORTABLE))
+        elif answer.error:
             reply(EndTxnResponse(error_code=fenced_code(answer.error, version)))
         elif version >= FIRST_VERSION_EPOCH_BUMP:
             reply(EndTxnResponse(producer_id=answer.producer_id, producer_epoch=answer.epoch))

@@ -22,6 +22,7 @@ from chronik._kafka.errors import ErrorCode
 from chronik._kafka.protocol._generated.init_producer_id import InitProducerIdRequest, InitProducerIdResponse
 from chronik._kafka.security.acls import Operation, Resource
 
+FIRST_VERSION_RECOVERS = 3
 FIRST_VERSION_FENCED = 4
 
 
@@ -33,7 +34,11 @@ async def handle(services: Services, request: Request, body: InitProducerIdReque
     expected = None if body.producer_id == NO_PRODUCER_ID else (body.producer_id, body.producer_epoch)
     future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
     services.broker.transactions.init_producer(
-        body.transactional_id, body.transaction_timeout_ms, expected, lambda answer: None if future.done() else future.set_result(answer)
+        body.transactional_id,
+        body.transaction_timeout_ms,
+        expected,
+        lambda answer: None if future.done() else future.set_result(answer),
+        can_recover=request.api_version >= FIRST_VERSION_RECOVERS,
     )
     answer = await future
     if answer.error:

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from broker.coordinator.transactions.survivors import MUST_ABORT
 from broker.io.timer_wheel import Slot
 from broker.metadata.builder import INTERNAL_TOPICS
 from broker.network.request import Request
@@ -287,6 +288,8 @@ class _Pending:
         error = result.error
         if error == ErrorCode.TRANSACTION_ABORTABLE and version < FIRST_VERSION_ABORTABLE:
             error = ErrorCode.INVALID_TXN_STATE
+        elif error == MUST_ABORT:
+            error = ErrorCode.TRANSACTION_ABORTABLE  # in all versions: clients abort after an unknown code, but some end after INVALID_TXN_STATE
         leader: LeaderHint | None = None
         if error == ErrorCode.NOT_LEADER_OR_FOLLOWER:
             error, leader = self._services.not_here(key, index)

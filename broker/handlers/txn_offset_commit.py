@@ -11,6 +11,7 @@ from collections.abc import Callable
 from broker.coordinator.groups.offsets import CommitRequest, TopicPartition
 from broker.coordinator.groups.records import StoredOffset
 from broker.coordinator.runtime.internal_topics import GROUPS_TOPIC
+from broker.coordinator.transactions.survivors import MUST_ABORT
 from broker.metadata.image import TopicImage
 from broker.network.request import Request
 from broker.serving.api import PARTITIONS, Api, Split
@@ -98,6 +99,8 @@ def _code(error: ErrorCode, version: int) -> int:
         return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     if error is ErrorCode.NOT_LEADER_OR_FOLLOWER:
         return ErrorCode.NOT_COORDINATOR
+    if error is MUST_ABORT:  # older clients abort after few codes
+        return ErrorCode.TRANSACTION_ABORTABLE if version >= FIRST_VERSION_ABORTABLE else ErrorCode.ILLEGAL_GENERATION
     if error is ErrorCode.TRANSACTION_ABORTABLE and version < FIRST_VERSION_ABORTABLE:
         return ErrorCode.INVALID_TXN_STATE
     return ErrorCode.INVALID_PRODUCER_EPOCH if error is ErrorCode.PRODUCER_FENCED else error

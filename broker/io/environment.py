@@ -15,6 +15,7 @@ from broker.io.cpu import Cpu
 from broker.io.disk import Done, NodeDisk, Runs
 from broker.io.helper import Channel, HelperProcess
 from broker.io.links import Connect, grpc_network
+from broker.io.seal import Provenance, read_provenance, write_seal
 from broker.io.spare import this_memory
 from broker.remote.access import BucketAccess
 from raft.api import Clock, Disk
@@ -37,7 +38,7 @@ class Environment(NamedTuple):
     """`open_disk` starts the disk threads, once the logs are recovered. `wal`: sizes in the log that no setting changes. `start_helper` starts a
     process for compaction, which writes to the given directory; None where that is not possible. `thread_time`: CPU seconds of the
     calling thread. `buckets`: the way to the object stores of tiering and backup. `cpu`: measures the CPU time that the process gets.
-    `portion`: see `Memory.portion`."""
+    `portion`: see `Memory.portion`. `read_provenance`, `write_seal`: see `broker.io.seal`."""
 
     loop: asyncio.AbstractEventLoop
     clock: Clock
@@ -52,6 +53,8 @@ class Environment(NamedTuple):
     buckets: BucketAccess = BucketAccess()
     cpu: Cpu = Cpu()
     portion: Callable[[int], int] = lambda wanted_bytes: wanted_bytes
+    read_provenance: Callable[[str], Provenance] = lambda directory: Provenance()
+    write_seal: Callable[[str], None] = lambda directory: None
 
 
 def start_compaction(directory: str) -> HelperProcess:
@@ -75,4 +78,6 @@ def this_machine(loop: asyncio.AbstractEventLoop) -> Environment:
         start_helper,
         time.thread_time,
         portion=this_memory().portion,
+        read_provenance=read_provenance,
+        write_seal=write_seal,
     )

@@ -279,6 +279,10 @@ class ImageBuilder:
         )
         self._state["next_producer_id"] = record.next
 
+    def _outage_noted(self, record: r.OutageNoted) -> None:
+        self._state["outage"] = record
+        self._state["next_producer_id"] = max(self._state["next_producer_id"], record.number)
+
     def _replicas_assigned(self, record: r.ReplicasAssigned) -> None:
         self._change_partition(record, lambda known: replace(known, replicas=record.replicas, original=record.original, leaving=record.leaving))
 
@@ -440,6 +444,7 @@ _APPLY: dict[type, Callable[[ImageBuilder, Any], None]] = {
     r.DeletionConfirmed: ImageBuilder._deletion_confirmed,
     r.ConfigChanged: ImageBuilder._config_changed,
     r.ProducerIdBlock: ImageBuilder._producer_id_block,
+    r.OutageNoted: ImageBuilder._outage_noted,
     r.ReplicasAssigned: ImageBuilder._replicas_assigned,
     r.ReplicasChosen: ImageBuilder._replicas_chosen,
     r.ReassignmentSettled: ImageBuilder._reassignment_settled,
@@ -507,6 +512,8 @@ def image_records(image: MetadataImage) -> Iterator[r.Record]:
                 yield r.ConfigChanged(resource_type, name, key, value)
     if image.next_producer_id:
         yield r.ProducerIdBlock(image.next_producer_id)
+    if image.outage.number:
+        yield image.outage
     if image.feature_level:
         yield r.FeatureLevelRaised(image.feature_level)
     for task in image.tasks.values():

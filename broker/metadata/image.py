@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from broker.metadata.mirrors import Mirror, TopicOrigin
-from broker.metadata.records import AdvertisedListener, EpochsRetired, PartitionMove, PrefixClaimed, Restoration
+from broker.metadata.records import AdvertisedListener, EpochsRetired, OutageNoted, PartitionMove, PrefixClaimed, Restoration
 from broker.security.acls import Acls
 from broker.security.delegation import DelegationToken
 from chronik._kafka.security.credentials import Credential
@@ -148,6 +148,7 @@ class MetadataImage:
     group_configs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # by group id; read them with `settings.groups.GroupSettings`
     client_metrics: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # settings of each subscription (KIP-714), by its name
     next_producer_id: int = 0
+    outage: OutageNoted = field(default_factory=OutageNoted, repr=False)  # the last one; its number is 0 if there was none
     deleting: Mapping[bytes, DeletionImage] = field(default_factory=dict)  # by topic id
     trash: Mapping[bytes, TrashedTopic] = field(default_factory=dict)  # by topic id, oldest first
     retired_epochs: Mapping[str, EpochsRetired] = field(default_factory=dict, repr=False)  # by the name of a deleted topic, oldest first

@@ -172,6 +172,19 @@ class ProducerIdBlock(RecordBase, frozen=True, omit_defaults=True):
     next: int
 
 
+class OutageNoted(RecordBase, frozen=True, omit_defaults=True):
+    """All nodes were down, and their disks may have gone back (docs/adr/0157).
+
+    `number`: rises with each outage; all earlier producer ids are below it, and are reserved. `loss_number`: that of the last outage with evidence of
+    a loss. `first_epoch`: the lowest leader epoch of new partitions. `incarnations`: of the brokers' last processes, by node id.
+    """
+
+    number: int = 0
+    loss_number: int = 0
+    first_epoch: int = 0
+    incarnations: dict[int, int] = {}
+
+
 class ReplicasAssigned(RecordBase, frozen=True, omit_defaults=True):
     """Target replicas of one partition. The reconciler changes the group's members accordingly.
 
@@ -404,6 +417,7 @@ Record = (
     | DeletionConfirmed
     | ConfigChanged
     | ProducerIdBlock
+    | OutageNoted
     | ReplicasAssigned
     | ReplicasChosen
     | ReassignmentSettled

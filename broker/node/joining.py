@@ -10,6 +10,7 @@ from typing import NoReturn
 
 import msgspec
 
+from broker.io.seal import Seal
 from broker.metadata.addresses import AddressBook
 from broker.metadata.advertised import own_address, own_listeners
 from broker.metadata.image import MetadataImage
@@ -263,9 +264,15 @@ class Joining:
         registration, elections = self._registration(member.identity), member.driver.elections
         await watch_registration(self._base.clock, lambda: elections.leader_alive(member.meta_group), lambda: self._ask_for_refusal(registration))
 
-    async def register(self, member: Member) -> None:
-        """Register this broker, with retries. The first node of a cluster also creates its first metadata records."""
+    async def register(self, member: Member, after_outage: bool) -> None:
+        """Register this broker, with retries. The first node of a cluster also creates its first metadata records.
+
+        `after_outage`: no running node remembers this one, so all disks may have gone back.
+        """
         registration = self._registration(member.identity)
+        seal = self._base.provenance.seal
+        if after_outage and seal is not Seal.INTACT:
+            registration = msgspec.structs.replace(registration, after_outage=True, is_copy=seal is Seal.COPIED)
         asking = asyncio.ensure_future(self._joiner.find_members(member.identity.cluster_id))
         answered = False
         try:

@@ -52,7 +52,7 @@ from broker.node.parts.base import NodeBase, number
 from broker.node.parts.member import Member
 from broker.node.parts.ports import Ports
 from broker.node.parts.progress import Progress
-from broker.node.term_jump import jump_terms
+from broker.node.term_jump import jump_terms, wait_for_clock
 from broker.node.witness import Witness
 from broker.partition.api import Partitions
 from broker.refused import Refused
@@ -181,6 +181,8 @@ class Node:
         joining = Joining(base, progress, lost)
         joining.serve_peers()
         is_remembered = await check_not_older(base, self._witness, progress)
+        if not is_remembered:
+            await wait_for_clock(base)
         found = await joining.find()
         marks = MarkFile(base.files, base.directory)
         apply_marks(marks.load(), base.store.groups)
@@ -190,7 +192,8 @@ class Node:
         self._take_part(joining, member)
         base.tasks.spawn(joining.watch_meta(member, self.health.has_sound_meta_source, self.restart.set), essential=True)
         progress.stage = "catching_up"
-        await joining.register(member)
+        await joining.register(member, after_outage=not is_remembered)
+        base.write_seal()
         await member.clocks.read()  # before this node takes its own clock for right
         member.serve()
         await joining.wait_until_formed(member)

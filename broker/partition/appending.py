@@ -360,7 +360,8 @@ class Appender:
         base_offset = self.end_offset
         changes: dict[int, ProducerEntry] = {}
         if idempotent:
-            verdict = self._producers.check(batches, base_offset, verified, is_resend)
+            outage_number = self._context.outage_number() if is_resend else 0
+            verdict = self._producers.check(batches, base_offset, verified, is_resend, outage_number)
             if verdict.duplicate is not None:
                 return self._answer_retry(verdict.duplicate, acks, done)
             changes = verdict.changes

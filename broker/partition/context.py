@@ -32,6 +32,10 @@ def _never() -> bool:
     return False
 
 
+def _no_outage() -> int:
+    return 0
+
+
 class Job(Protocol):
     def run(self) -> None: ...
 
@@ -73,6 +77,7 @@ class PartitionContext(NamedTuple):
     schemas: SchemaChecks | None = None
     remote: RemoteReads | None = None
     resends: Resends | None = None  # shared by all partitions; None = each has its own
+    outage_number: Callable[[], int] = _no_outage  # lower producer ids have outlived an outage, which may have erased their last batches
 
 
 class Watermarks:

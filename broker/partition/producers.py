@@ -110,12 +110,13 @@ class ProducerTable:
         known = self.find(producer_id)
         return 0 if known is None else _next_sequence(known, epoch)
 
-    def check(self, batches: Sequence[BatchInfo], base_offset: int, verified: int = -1, is_resend: bool = False) -> Verdict:
+    def check(self, batches: Sequence[BatchInfo], base_offset: int, verified: int = -1, is_resend: bool = False, outage_number: int = 0) -> Verdict:
         """Check the batches of one request as if they were appended at `base_offset`. Changes nothing. `verified`: the producer whose coordinator has
         confirmed that this partition belongs to its transaction (KIP-890). `is_resend`: the producer owes no earlier batches (`resends.py`).
 
         Raises SequenceGapError if the first batch is ahead of its producer's state, unless it is a resend. The resend of an unknown producer may
-        have any sequence, as in Kafka since 2.5.
+        have any sequence, as in Kafka since 2.5. So may the resend of a producer whose id is below `outage_number`, because its last batches may be
+        lost; but inside an open transaction, that is UNKNOWN_PRODUCER_ID, and the producer must abort (docs/adr/0157).
 
         Raises KafkaError: INVALID_PRODUCER_EPOCH for a fenced producer; OUT_OF_ORDER_SEQUENCE_NUMBER for another gap or a mix of retried and new
         batches; INVALID_TXN_STATE for a transactional batch without an open transaction, or a plain one inside.
@@ -141,7 +142,8 @@ class ProducerTable:
                     raise _mixed(batch)
                 may_owe_earlier = number == 0 and not is_resend
                 if known is not None:
-                    _check_sequence(known, batch, may_owe_earlier)
+                    may_have_lost = number == 0 and producer_id < outage_number
+                    _check_sequence(known, batch, may_owe_earlier, may_have_lost)
                 elif may_owe_earlier and batch.base_sequence > 0:
                     raise SequenceGapError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, _gap_text(batch, 0))
                 elif CONDITIONAL_IDS <= producer_id < CONDITIONAL_IDS + offset:
@@ -272,15 +274,19 @@ def _next_sequence(known: ProducerEntry, epoch: int) -> int:
     return 0 if is_fresh else (known.batches[-1].last_sequence + 1) & MAX_SEQUENCE
 
 
-def _check_sequence(known: ProducerEntry, batch: BatchInfo, may_owe_earlier: bool) -> None:
+def _check_sequence(known: ProducerEntry, batch: BatchInfo, may_owe_earlier: bool, may_have_lost: bool) -> None:
     if batch.producer_epoch < known.epoch:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH, f"producer {batch.producer_id} has epoch {known.epoch}; {batch.producer_epoch} is fenced")
     expected = _next_sequence(known, batch.producer_epoch)
     if batch.base_sequence == expected:
         return
-    if may_owe_earlier and is_ahead(batch.base_sequence, expected):
+    is_gap = is_ahead(batch.base_sequence, expected)
+    if is_gap and may_owe_earlier:
         raise SequenceGapError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, _gap_text(batch, expected))
-    raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, _gap_text(batch, expected))
+    if not (is_gap and may_have_lost):
+        raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, _gap_text(batch, expected))
+    if known.first_offset >= 0:
+        raise KafkaError(ErrorCode.UNKNOWN_PRODUCER_ID, f"{_gap_text(batch, expected)}, so a part of its transaction is missing; abort it")
 
 
 def _check_transaction(known: ProducerEntry | None, batch: BatchInfo, verified: bool) -> None:

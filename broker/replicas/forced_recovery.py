@@ -3,7 +3,7 @@
 A stopped node becomes the only voter of all its groups, and its cluster gets a new id (`raft.core.cluster_id`): nodes with data from before are
 refused. Entries that may not be committed are kept, because the lost nodes may have acknowledged them. Records that only the lost nodes had are lost.
 
-Everything that only increases continues well above what the lost nodes can have used: terms, because clients ignore older ones, and producer ids.
+Clients may remember terms and transactions that only the lost nodes had, so the recovery counts as an outage with a loss (docs/adr/0157).
 """
 
 from __future__ import annotations
@@ -11,11 +11,14 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from broker.metadata.image import MetadataImage
+from broker.metadata.levels import RELEASE_0_9, is_finalized
 from broker.metadata.operations.machine import MetadataMachine
-from broker.metadata.records import BrokerUnregistered, ClusterCreated, PartitionsLost, ProducerIdBlock, Record, ReplicaGeneration
+from broker.metadata.operations.outages import next_outage
+from broker.metadata.records import BrokerUnregistered, ClusterCreated, PartitionsLost, Record, ReplicaGeneration
 from broker.metadata.replication.membership import own_replica
 from broker.metadata.replication.snapshots import newest_usable
-from broker.replicas.lost_node import flush, lead_alone, possible_configurations
+from broker.metadata.terms import term_after
+from broker.replicas.lost_node import flush, highest_term, lead_alone, possible_configurations
 from chronik._base.errors import DamageError
 from raft.core.membership import decode
 from raft.core.replica_id import generation_of, node_of
@@ -24,8 +27,6 @@ from wal.entry import META_GROUP, GroupId
 from wal.logs.store import WalStore
 from wal.snapshot import SnapshotStore
 
-TERMS_AHEAD = 1 << 16
-PRODUCER_IDS_AHEAD = 1 << 32
 READ_BYTES = 16 << 20
 
 
@@ -79,20 +80,25 @@ def survey(store: WalStore, snapshots: SnapshotStore, own: int) -> Survey:
     return Survey(image, groups, lost, tuple(sorted(_generations(store, image).keys() - {own})), kept)
 
 
-def recover_alone(store: WalStore, found: Survey, own: int, cluster_id: str) -> None:
-    """Make node `own` the only voter of its usable groups. `cluster_id`: the new one; save it in the node's identity before. Fsynced on return."""
+def recover_alone(store: WalStore, found: Survey, own: int, cluster_id: str, written_ms: int, now_ms: int) -> None:
+    """Make node `own` the only voter of its usable groups. Fsynced on return.
+
+    `cluster_id`: the new one; save it in the node's identity before. `written_ms`: wall time of the node's last write.
+    """
     generations = _generations(store, found.image)
     records: list[Record] = [ClusterCreated(cluster_id)]
     for node in found.others:
         records += [ReplicaGeneration(node, generations[node]), BrokerUnregistered(node)]
-    records.append(ProducerIdBlock(found.image.next_producer_id + PRODUCER_IDS_AHEAD))
+    if is_finalized(found.image, RELEASE_0_9):
+        records.append(next_outage(found.image, is_loss=True, now_ms=now_ms))
     if found.lost:
         records.append(PartitionsLost(tuple(sorted(found.lost))))
     for status in (*found.groups, *found.kept):
         if not status.unusable:
             log = store.groups[status.group]
             replica = max(own_replica(log, own), found.image.replica_id(own, status.group) or 0)  # the id with which the node opens the group
-            lead_alone(log, replica, (), records if status.group == META_GROUP else (), TERMS_AHEAD)
+            term = term_after(highest_term(log), written_ms, now_ms)
+            lead_alone(log, replica, (), records if status.group == META_GROUP else (), term)
     flush(store)
 
 

@@ -75,12 +75,16 @@ def why_not_alone(configurations: Iterable[Membership], own: int, lost: int) -> 
     return ""
 
 
-def lead_alone(log: GroupLog, replica: int, learners: Collection[int], records: Sequence[Record] = (), terms: int = 1) -> None:
+def highest_term(log: GroupLog) -> int:
+    return max(log.hard_state.term, log.last_term)
+
+
+def lead_alone(log: GroupLog, replica: int, learners: Collection[int], records: Sequence[Record] = (), term_min: int = 0) -> None:
     """Append a configuration with `replica`, ours, as the only voter, in a new term in which it has voted for itself, and then `records`.
 
-    `terms`: how much higher the new term is than any in the log.
+    `term_min`: the lowest value for the new term.
     """
-    term = max(log.hard_state.term, log.last_term) + terms
+    term = max(highest_term(log) + 1, term_min)
     log.save_hard_state(term, replica)
     entries = [(EntryKind.CONFIGURATION, encode(simple([replica], learners)), 0)]
     if records:

@@ -252,10 +252,15 @@ class Replicas:
                         self._soon(self._create_some)
                         return
                     left -= self._create(topic.name, config, image, lost)
-                    if topic.first_epoch and image.group_id in self.groups:
-                        self.driver.elections.require_term(self.groups[image.group_id], topic.first_epoch)
+                    if image.group_id in self.groups:
+                        self._require_first_epoch(self.groups[image.group_id], topic)
             del self._incomplete[topic_id]
         self.store.replaced_lost()
+
+    def _require_first_epoch(self, group: RaftGroup, topic: TopicImage) -> None:
+        """Keep the group above the epochs of earlier topics with its name. Those that an outage may have erased concern only new groups."""
+        forgotten_epoch = self._image.outage.first_epoch if group.fresh else 0
+        self.driver.elections.require_term(group, max(topic.first_epoch, forgotten_epoch))
 
     def _soon(self, step: Callable[[], None]) -> None:
         """Call `step` in the next turn of the event loop, unless the node has stopped."""

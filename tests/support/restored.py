@@ -47,8 +47,8 @@ class Restored(NamedTuple):
 
 
 def source_of(archive, manifest, seats, allows_partial=False):
-    image = new_image(manifest, manifest, archive.bucket.url, "cd" * 16, seats)
-    return Source(archive, access_to(archive.bucket), manifest, image, first_term(manifest, manifest), allows_partial)
+    image = new_image(manifest, manifest, archive.bucket.url, "cd" * 16, seats, manifest.time_ms)
+    return Source(archive, access_to(archive.bucket), manifest, image, first_term(manifest, manifest, manifest.time_ms), allows_partial)
 
 
 def fill(source, store, noted, start_thread=None):

@@ -14,9 +14,9 @@ from functools import partial
 from typing import NamedTuple
 
 from broker.coordinator.transactions.crowding import CROWDED_SHARE, IDLE_MS_MIN, making_room
-from broker.coordinator.transactions.machine import Producer, TransactionMachine
+from broker.coordinator.transactions.machine import TransactionMachine
 from broker.coordinator.transactions.markers import MarkerJob, MarkerSender
-from broker.coordinator.transactions.state import DECIDED, IDLE, Transaction, TransactionState
+from broker.coordinator.transactions.state import DECIDED, IDLE, Producer, Transaction, TransactionState
 from broker.io.ages import Ages
 from broker.io.clock_history import TOLERANCE_MS
 from chronik._kafka.errors import ErrorCode, KafkaError

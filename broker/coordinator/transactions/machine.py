@@ -2,7 +2,8 @@
 
 Operations read applied state and return records; only `replay` changes it. The rules are Kafka's (KIP-98, KIP-360, KIP-890): the epoch fences old
 producers; a written decision is final, and the current coordinator completes it; with transaction.version 2 the end of each transaction bumps the
-epoch, so that a late write cannot enter the next transaction. Pure: time and new producer ids are passed in.
+epoch, so that a late write cannot enter the next transaction. `survivors.py` adds the rule for outages of all nodes. Pure: time, new producer ids
+and the last outage are passed in.
 """
 
 from __future__ import annotations
@@ -24,17 +25,18 @@ from broker.coordinator.transactions.state import (
     NO_EPOCH,
     NO_PRODUCER_ID,
     VERSION_EPOCH_BUMP,
+    Producer,
     TopicPartition,
     Transaction,
     TransactionState,
 )
+from broker.coordinator.transactions.survivors import MUST_ABORT, has_lost, is_in_doubt, is_survivor
 from broker.memory import text_bytes
+from broker.metadata.records import OutageNoted
 from chronik._base.errors import DamageError, check
 from chronik._kafka.errors import ErrorCode, KafkaError
 
 R = TypeVar("R")
-Producer = tuple[int, int]
-"""(id, epoch)"""
 
 
 class Answer(NamedTuple):
@@ -58,6 +60,8 @@ Changed = Callable[[Transaction], None]
 _state_decoder = msgspec.msgpack.Decoder(list[tuple[str, bytes]])
 _NONE = NO_PRODUCER_ID
 _TRANSACTION_BYTES, _PARTITION_BYTES = 1_000, 140
+_FORGOTTEN_TIMEOUT_MS = 900_000
+"""The timeout of a survivor whose transactional id was forgotten, until its next InitProducerId: the default of transaction.max.timeout.ms."""
 
 
 def _ignore(transaction: Transaction) -> None:
@@ -70,16 +74,18 @@ class TransactionMachine:
     `memory_bytes` = their approximate memory.
 
     While leading, `changed` is called with each transaction that changes; when leadership begins, with each that is not complete. `has_room`: see
-    `Coordinators`.
+    `Coordinators`. `outage` returns the cluster's last outage.
 
     `_completions`: only on the leader, the next state of each decided transaction whose markers are all committed. The first operation that writes
     stores it in front of its own record. So a producer that begins its next transaction at once needs one entry less.
+    `_inherited`: only on the leader, the ids whose transactions an earlier leader has decided and not completed.
     """
 
     __slots__ = (
         "_captured",
         "_changed",
         "_completions",
+        "_inherited",
         "_leading",
         "_offsets",
         "_on_depose",
@@ -88,6 +94,7 @@ class TransactionMachine:
         "commits",
         "has_room",
         "memory_bytes",
+        "outage",
         "shard",
         "size_bytes",
         "term",
@@ -104,6 +111,8 @@ class TransactionMachine:
         self._offsets: dict[str, int] = {}  # of the records that were replayed since `restore`
         self.size_bytes = self.memory_bytes = 0
         self.has_room: Callable[[bool], bool] = lambda new: True
+        self.outage: Callable[[], OutageNoted] = OutageNoted
+        self._inherited: set[str] = set()
         self._captured: bytes | None = None
         self._completions: dict[str, Transaction] = {}
         self._changed = changed
@@ -138,6 +147,7 @@ class TransactionMachine:
         self.commits += transaction.state is TransactionState.PREPARE_COMMIT
         if transaction.state not in DECIDED:  # a renewal repeats the decision
             self._completions.pop(transactional_id, None)
+            self._inherited.discard(transactional_id)
         if self._leading:
             self._changed(transaction)
 
@@ -184,6 +194,7 @@ class TransactionMachine:
     def lead(self, term: int) -> None:
         self.term = term
         self._leading = True
+        self._inherited = {name for name, transaction in self.transactions.items() if transaction.state in DECIDED}
         self._on_lead()
         for transaction in list(self.transactions.values()):
             if transaction.state not in IDLE:
@@ -199,7 +210,14 @@ class TransactionMachine:
         return self._completions.get(transactional_id) or self.transactions.get(transactional_id)
 
     def init_producer(
-        self, transactional_id: str, timeout_ms: int, expected: Producer | None, new_producer_id: int, now_ms: int, first_new_id: int = 0
+        self,
+        transactional_id: str,
+        timeout_ms: int,
+        expected: Producer | None,
+        new_producer_id: int,
+        now_ms: int,
+        first_new_id: int = 0,
+        can_recover: bool = False,
     ) -> Outcome[Answer]:
         """InitProducerId: fence older producers of the id and return a new epoch. `expected`: the producer id and epoch that the client has now
         (KIP-360).
@@ -208,16 +226,22 @@ class TransactionMachine:
         a restored disk, and a running producer may have its next epoch. So a new instance gets another id.
         """
         known = self._current(transactional_id)
+        outage = self.outage()
         if known is None:
-            if self.size_bytes > STATE_BYTES_MAX or not self.has_room(True):
+            if not self._has_room_for_id():
                 return _refuse(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)  # clients retry, and idle ids make room
             made = Transaction(transactional_id, _require_id(new_producer_id), 0, TransactionState.EMPTY, timeout_ms, updated_ms=now_ms)
+            made = made._replace(settled=outage.number, can_recover=can_recover)
             return self._write(None, made, Answer(ErrorCode.NONE, made.producer_id, 0))
         if known.state in DECIDED:
             return _refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
+        if expected is not None and is_survivor(known, expected, outage, now_ms):
+            if known.state is TransactionState.ONGOING:
+                return self._abort_in_doubt(known, now_ms, Answer(ErrorCode.CONCURRENT_TRANSACTIONS))
+            known = known._replace(producer_id=expected[0], epoch=expected[1])
         changed_id = expected is not None and expected[0] != known.producer_id
-        # A client may name the old producer id only to retry the request that replaced it after its last epoch.
-        if expected is not None and changed_id and not (expected[0] == known.previous_producer_id and expected[1] >= EPOCH_EXHAUSTED):
+        # A client may name the old producer id only to retry the request that replaced it.
+        if expected is not None and changed_id and not _was_replaced(known, expected):
             return _refuse(ErrorCode.PRODUCER_FENCED)
         if known.state is TransactionState.ONGOING:
             if expected is not None and expected != (known.producer_id, known.epoch):
@@ -228,7 +252,7 @@ class TransactionMachine:
                 return _refuse(ErrorCode.PRODUCER_FENCED)
             return Outcome(Answer(ErrorCode.NONE, known.producer_id, known.epoch))  # a retry
         last_epoch = known.epoch if expected is not None else NO_EPOCH
-        if known.exhausted:
+        if known.exhausted or (expected is not None and self._may_repeat_epochs(known)):
             changed = known._replace(producer_id=_require_id(new_producer_id), epoch=0, previous_producer_id=known.producer_id)
         elif expected is None and known.producer_id < first_new_id:
             # The epoch still rises: Flink takes epoch 0 for a transactional id that was never used.
@@ -238,13 +262,19 @@ class TransactionMachine:
         changed = changed._replace(
             state=TransactionState.EMPTY, timeout_ms=timeout_ms, last_epoch=last_epoch, next_producer_id=_NONE, started_ms=-1, updated_ms=now_ms
         )
+        changed = changed._replace(settled=outage.number, can_recover=can_recover, is_inherited=False)
         return self._write(known, changed, Answer(ErrorCode.NONE, changed.producer_id, changed.epoch))
 
     def add_partitions(
         self, transactional_id: str, producer: Producer, partitions: Iterable[TopicPartition], client_version: int, now_ms: int
     ) -> Outcome[Answer]:
-        """AddPartitionsToTxn, AddOffsetsToTxn, and the partitions that Produce v12 adds implicitly."""
+        """AddPartitionsToTxn, AddOffsetsToTxn, and the partitions that Produce v12 adds implicitly.
+
+        A survivor's own request succeeds without an effect, and its writes are refused. Clients recover from that, and they then send their abort.
+        """
         known = self._current(transactional_id)
+        if is_survivor(known, producer, self.outage(), now_ms):
+            return _refuse(MUST_ABORT) if client_version >= VERSION_EPOCH_BUMP else Outcome(Answer())
         refused = _check_producer(known, producer)
         if refused is not None or known is None:
             return _refuse(refused or ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -260,9 +290,11 @@ class TransactionMachine:
             changed = changed._replace(started_ms=now_ms)
         return self._write(known, changed, Answer())
 
-    def verify(self, transactional_id: str, producer: Producer, partition: TopicPartition) -> ErrorCode:
+    def verify(self, transactional_id: str, producer: Producer, partition: TopicPartition, now_ms: int = 0) -> ErrorCode:
         """Return NONE if `partition` belongs to the ongoing transaction of `producer` (KIP-890 part 1)."""
         known = self.transactions.get(transactional_id)
+        if is_survivor(known, producer, self.outage(), now_ms):
+            return MUST_ABORT
         refused = _check_producer(known, producer)
         if refused is not None or known is None:
             return refused or ErrorCode.INVALID_PRODUCER_ID_MAPPING
@@ -271,6 +303,12 @@ class TransactionMachine:
     def end(self, transactional_id: str, producer: Producer, commit: bool, client_version: int, new_producer_id: int, now_ms: int) -> Outcome[Answer]:
         """EndTxn: write the decision. The response does not wait for the markers."""
         known = self._current(transactional_id)
+        if is_survivor(known, producer, self.outage(), now_ms):
+            if known is not None and known.state in DECIDED:
+                return _refuse(ErrorCode.CONCURRENT_TRANSACTIONS)
+            if commit:
+                return Outcome(self._answer_commit_of_survivor(known, producer, client_version))
+            return self._settle(transactional_id, producer, client_version, new_producer_id, now_ms)
         if known is None:
             return _refuse(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         state = known.state
@@ -281,7 +319,7 @@ class TransactionMachine:
         producer_id, epoch = producer
         current = producer == (known.producer_id, known.epoch)
         # A retry after a lost response still names the epoch, or the producer id, from before the first attempt.
-        id_replaced = bumps and known.previous_producer_id == producer_id and epoch == EPOCH_EXHAUSTED and known.epoch == 0
+        id_replaced = bumps and _was_replaced(known, producer) and known.epoch == 0
         retried = id_replaced or (bumps and known.epoch == epoch + 1)
         if known.producer_id != producer_id and not id_replaced:
             return _refuse(_other_id_error(known, producer_id))
@@ -301,12 +339,54 @@ class TransactionMachine:
             return self._decide(known, commit, client_version, new_producer_id, now_ms)  # an empty transaction; the epoch is bumped anyway
         return _refuse(ErrorCode.INVALID_TXN_STATE)
 
+    def _answer_commit_of_survivor(self, known: Transaction | None, producer: Producer, client_version: int) -> Answer:
+        """Refuse the commit, unless it may be a retry. Without the epoch bump, a retry looks like the commit of a transaction that is lost whole."""
+        may_be_retry = (
+            known is not None
+            and client_version < VERSION_EPOCH_BUMP
+            and known.state is TransactionState.COMPLETE_COMMIT
+            and producer == (known.producer_id, known.epoch)
+        )
+        if known is None or not may_be_retry:
+            return Answer(MUST_ABORT)
+        if not has_lost(known, self.outage()):
+            return Answer(ErrorCode.NONE, *producer)
+        if known.is_inherited:  # both are likely, and only a fatal error leaves the outcome open
+            return Answer(ErrorCode.INVALID_TXN_STATE)
+        return Answer(MUST_ABORT)
+
+    def _settle(self, transactional_id: str, producer: Producer, client_version: int, new_producer_id: int, now_ms: int) -> Outcome[Answer]:
+        """Handle the abort of a survivor: abort what is open, then make the survivor the producer of its transactional id."""
+        known = self._current(transactional_id)
+        if known is None:
+            if not self._has_room_for_id():
+                return _refuse(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+            known = Transaction(transactional_id, *producer, TransactionState.EMPTY, _FORGOTTEN_TIMEOUT_MS)
+        if known.state is TransactionState.ONGOING:
+            return self._abort_in_doubt(known, now_ms, Answer(ErrorCode.CONCURRENT_TRANSACTIONS))
+        adopted = known._replace(producer_id=producer[0], epoch=producer[1])
+        return self._decide(adopted, False, client_version, new_producer_id, now_ms)
+
+    def _abort_in_doubt(self, known: Transaction, now_ms: int, response: Answer) -> Outcome[Answer]:
+        """Abort a transaction from before an outage without fencing its producer, which can write nothing until it has aborted, too."""
+        changed = known._replace(state=TransactionState.PREPARE_ABORT, last_epoch=NO_EPOCH, updated_ms=now_ms)
+        if known.client_version >= VERSION_EPOCH_BUMP:  # its partitions expect a new epoch in each marker
+            changed = changed._replace(epoch=_epoch_after(known), last_epoch=known.epoch)
+        return self._write(known, changed, response)
+
+    def _may_repeat_epochs(self, known: Transaction) -> bool:
+        """Whether a forgotten history may have issued the next epochs of the producer id. The producer then gets another id."""
+        return known.producer_id < self.outage().number
+
+    def _has_room_for_id(self) -> bool:
+        return self.size_bytes <= STATE_BYTES_MAX and self.has_room(True)
+
     def markers_committed(self, transactional_id: str, now_ms: int) -> None:
         """Allow the decided transaction to be completed, by `complete` or by its producer's next request."""
         known = self.transactions[transactional_id]
         check(known.state in DECIDED, f"transactional id {transactional_id!r} has markers in the state {known.state.name}")
         state = TransactionState.COMPLETE_COMMIT if known.state is TransactionState.PREPARE_COMMIT else TransactionState.COMPLETE_ABORT
-        changed = known._replace(state=state, partitions=frozenset(), updated_ms=now_ms)
+        changed = known._replace(state=state, partitions=frozenset(), updated_ms=now_ms, is_inherited=transactional_id in self._inherited)
         if known.next_producer_id != _NONE:
             changed = changed._replace(producer_id=known.next_producer_id, epoch=0, previous_producer_id=known.producer_id, next_producer_id=_NONE)
         self._completions[transactional_id] = changed
@@ -321,6 +401,8 @@ class TransactionMachine:
         known = self.transactions.get(transactional_id)
         if known is None or known.state is not TransactionState.ONGOING or (known.producer_id, known.epoch) != producer:
             return Outcome(Answer())
+        if is_in_doubt(known, self.outage(), now_ms):
+            return self._abort_in_doubt(known, now_ms, Answer())
         return self._fence(known, new_producer_id, now_ms, Answer())
 
     def expire(self, transactional_id: str, updated_ms: int) -> Outcome[bool]:
@@ -332,7 +414,7 @@ class TransactionMachine:
 
     def _decide(self, known: Transaction, commit: bool, client_version: int, new_producer_id: int, now_ms: int) -> Outcome[Answer]:
         state = TransactionState.PREPARE_COMMIT if commit else TransactionState.PREPARE_ABORT
-        changed = known._replace(state=state, client_version=client_version, updated_ms=now_ms)
+        changed = known._replace(state=state, client_version=client_version, updated_ms=now_ms, settled=self.outage().number)
         if known.started_ms < 0:
             changed = changed._replace(started_ms=now_ms)
         answer = Answer(ErrorCode.NONE, known.producer_id, known.epoch)
@@ -340,7 +422,7 @@ class TransactionMachine:
             # The markers carry the bumped epoch, so that partitions refuse late writes of the old one.
             changed = changed._replace(epoch=_epoch_after(known), last_epoch=known.epoch, previous_producer_id=_NONE)
             answer = Answer(ErrorCode.NONE, known.producer_id, known.epoch + 1)
-            if known.exhausted:
+            if known.exhausted or self._may_repeat_epochs(known):
                 changed = changed._replace(next_producer_id=_require_id(new_producer_id))
                 answer = Answer(ErrorCode.NONE, new_producer_id, 0)
         return self._write(known, changed, answer)
@@ -382,6 +464,12 @@ def _check_producer(known: Transaction | None, producer: Producer) -> ErrorCode 
     if known.producer_id != producer[0]:
         return _other_id_error(known, producer[0])
     return ErrorCode.PRODUCER_FENCED if known.epoch != producer[1] else None
+
+
+def _was_replaced(known: Transaction, producer: Producer) -> bool:
+    """Whether `producer` had asked for the change that gave the transactional id its producer id."""
+    producer_id, epoch = producer
+    return producer_id == known.previous_producer_id and epoch in (known.last_epoch, EPOCH_EXHAUSTED)
 
 
 def _other_id_error(known: Transaction, producer_id: int) -> ErrorCode:

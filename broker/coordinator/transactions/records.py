@@ -2,8 +2,8 @@
 
 Key: version i16, transactional id (i16 length). Value 1: version i16, producer id i64, epoch i16, timeout i32, state i8, compact array of (topic,
 compact array of i32 partitions), last update i64, start i64, tags: 0 previous producer id i64, 1 next producer id i64, 2 the client's transaction
-version i16, 3 next epoch i16 (ignored). Tag 1000 is an extension that Kafka skips: the previous epoch, i16. Version 0 has plain strings and arrays,
-and no tags. A null value deletes the id.
+version i16, 3 next epoch i16 (ignored). Kafka skips the extensions: 1000 the previous epoch i16, 1001 the settled outage i64, 1002 flags i8 (1: can
+recover, 2: inherited). Version 0 has plain strings and arrays, and no tags. A null value deletes the id.
 """
 
 from __future__ import annotations
@@ -18,6 +18,9 @@ from chronik._kafka.protocol.primitives import write_uvarint
 KEY_VERSION = 0
 VALUE_VERSION = 1
 _TAG_PREVIOUS, _TAG_NEXT, _TAG_VERSION, _TAG_LAST_EPOCH = 0, 1, 2, 1000
+_TAG_SETTLED, _TAG_FLAGS = 1001, 1002
+_CAN_RECOVER, _IS_INHERITED = 1, 2
+_I8 = Struct(">b")
 _I16 = Struct(">h")
 _I32 = Struct(">i")
 _I64 = Struct(">q")
@@ -69,6 +72,11 @@ def encode_value(transaction: Transaction) -> bytes:
         tags.append((_TAG_VERSION, _I16.pack(t.client_version)))
     if t.last_epoch != NO_EPOCH:
         tags.append((_TAG_LAST_EPOCH, _I16.pack(t.last_epoch)))
+    if t.settled:
+        tags.append((_TAG_SETTLED, _I64.pack(t.settled)))
+    flags = _CAN_RECOVER * t.can_recover | _IS_INHERITED * t.is_inherited
+    if flags:
+        tags.append((_TAG_FLAGS, _I8.pack(flags)))
     write_uvarint(out, len(tags))
     for tag, content in tags:
         write_uvarint(out, tag)
@@ -87,6 +95,7 @@ def decode_value(transactional_id: str, data: bytes) -> Transaction:
         partitions = _partitions(reader)
         updated_ms, started_ms = reader.int64(), reader.int64()
         tags = reader.tags() if version == 1 else {}
+        flags = _number(tags, _TAG_FLAGS, _I8, 0)
         return Transaction(
             transactional_id,
             producer_id,
@@ -100,6 +109,9 @@ def decode_value(transactional_id: str, data: bytes) -> Transaction:
             _number(tags, _TAG_VERSION, _I16, 0),
             started_ms,
             updated_ms,
+            _number(tags, _TAG_SETTLED, _I64, 0),
+            bool(flags & _CAN_RECOVER),
+            bool(flags & _IS_INHERITED),
         )
     except (error, ValueError) as cause:
         raise DamageError(f"the value of transactional id {transactional_id!r} in __transaction_state cannot be decoded: {cause}") from cause

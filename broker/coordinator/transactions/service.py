@@ -18,9 +18,9 @@ from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.shard import Shard
 from broker.coordinator.transactions.gate import CommitGate
 from broker.coordinator.transactions.leader import Leader
-from broker.coordinator.transactions.machine import Answer, Producer, ProducerIdNeededError, TransactionMachine
+from broker.coordinator.transactions.machine import Answer, ProducerIdNeededError, TransactionMachine
 from broker.coordinator.transactions.markers import MarkerReceiver, MarkerSender, SenderParts
-from broker.coordinator.transactions.state import DECIDED, NO_PRODUCER_ID, VERSION_EPOCH_BUMP, TopicPartition, Transaction
+from broker.coordinator.transactions.state import DECIDED, NO_PRODUCER_ID, VERSION_EPOCH_BUMP, Producer, TopicPartition, Transaction
 from broker.coordinator.transactions.verifier import Verifier
 from broker.coordinator.transactions.wire import METHOD_MARKERS, decode_questions, encode_errors
 from broker.io.ages import Ages
@@ -80,7 +80,7 @@ class TransactionService:
         self.coordinators: Coordinators[TransactionMachine] = Coordinators(
             TRANSACTIONS_TOPIC, self._make, self._attach, parts.sender.image, self._clock, parts.wall_time_ms
         )
-        self.verifier = Verifier(self._clock, self.coordinator_of, parts.sender.send, self._verifies)
+        self.verifier = Verifier(self._clock, self.coordinator_of, parts.sender.send, self._verifies_producer)
 
     def observe(self, partition: int) -> Shard:
         """Return the observer of a replica that is being opened."""
@@ -89,6 +89,7 @@ class TransactionService:
     def _make(self) -> TransactionMachine:
         self._opening = Leader(self._clock, self._parts.wall_time_ms, self._marker_sender)
         self._opening.machine.has_room = self.coordinators.has_room
+        self._opening.machine.outage = lambda: self._parts.sender.image().outage
         return self._opening.machine
 
     def _attach(self, machine: TransactionMachine, shard: Shard) -> None:
@@ -154,6 +155,10 @@ class TransactionService:
     def _verifies(self) -> bool:
         return self._parts.settings.get("transaction.partition.verification.enable") is not False
 
+    def _verifies_producer(self, producer_id: int) -> bool:
+        """Producers from before an outage are always verified, because nothing else stops the writes of a survivor."""
+        return self._verifies() or producer_id < self._parts.sender.image().outage.number
+
     def coordinator_of(self, transactional_id: str) -> int:
         """Return the broker id of the coordinator, -1 if unknown."""
         partition = self.coordinators.partition_of(transactional_id)
@@ -218,8 +223,13 @@ class TransactionService:
     def _leader_of(self, machine: TransactionMachine) -> Leader:
         return self._leaders[machine.shard.index]
 
-    def init_producer(self, transactional_id: str, timeout_ms: int, expected: Producer | None, done: Callable[[Answer], None]) -> None:
-        """InitProducerId with a transactional id. `expected` = the client's current (producer id, epoch), or None."""
+    def init_producer(
+        self, transactional_id: str, timeout_ms: int, expected: Producer | None, done: Callable[[Answer], None], can_recover: bool = False
+    ) -> None:
+        """InitProducerId with a transactional id. `expected` = the client's current (producer id, epoch), or None.
+
+        `can_recover`: see `Transaction`.
+        """
         if not 0 < timeout_ms <= int_setting(self._parts.settings, "transaction.max.timeout.ms"):
             done(Answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT))
             return
@@ -229,7 +239,7 @@ class TransactionService:
         first_new_id = self._first_new_id if self._verifies() else 0
 
         def run(machine: TransactionMachine, new_id: int) -> Outcome[Answer]:
-            return machine.init_producer(transactional_id, timeout_ms, expected, new_id, now_ms, first_new_id)
+            return machine.init_producer(transactional_id, timeout_ms, expected, new_id, now_ms, first_new_id, can_recover)
 
         self._run(transactional_id, run, done)
 
@@ -257,9 +267,10 @@ class TransactionService:
     ) -> None:
         """AddPartitionsToTxn with verify_only. `done` gets an error code per partition."""
         found: dict[TopicPartition, ErrorCode] = {}
+        now_ms = self._parts.wall_time_ms()
 
         def run(machine: TransactionMachine, _: int) -> Outcome[Answer]:
-            found.update({partition: machine.verify(transactional_id, producer, partition) for partition in partitions})
+            found.update({partition: machine.verify(transactional_id, producer, partition, now_ms) for partition in partitions})
             return Outcome(Answer())
 
         def finish(answer: Answer) -> None:
@@ -330,7 +341,7 @@ class TransactionService:
         def run(machine: TransactionMachine, _: int) -> Outcome[Answer]:
             if add:
                 return machine.add_partitions(name, producer, (where,), VERSION_EPOCH_BUMP, now_ms)
-            return Outcome(Answer(machine.verify(name, producer, where)))
+            return Outcome(Answer(machine.verify(name, producer, where, now_ms)))
 
         self._run(name, run, lambda answer: done(answer.error), may_wait=add)
 

@@ -17,6 +17,8 @@ VERSION_EPOCH_BUMP = 2
 """From this transaction.version on, the end of every transaction bumps the epoch (KIP-890 part 2)."""
 
 TopicPartition = tuple[str, int]
+Producer = tuple[int, int]
+"""(id, epoch)"""
 
 
 class TransactionState(IntEnum):
@@ -58,8 +60,12 @@ class Transaction(NamedTuple):
     """A transactional id and the current or last transaction of its producer.
 
     `last_epoch`: the previous epoch, if its producer was given the current one; a retry with it is recognised. `previous_producer_id` and
-    `next_producer_id` are set while an exhausted producer id is replaced. Times are the cluster's wall clock. Invariant: `partitions` is
+    `next_producer_id` are set while a producer id is replaced. Times are the cluster's wall clock. Invariant: `partitions` is
     empty unless the state is ONGOING or in DECIDED.
+
+    For `survivors.py`: `settled` is the number of the last outage since which the producer has ended a transaction or was initialized.
+    `can_recover`: the client knows abortable errors (KIP-360). `is_inherited`: another coordinator has completed the decision than the one that made
+    it, so the producer may lack the response.
     """
 
     transactional_id: str
@@ -74,6 +80,9 @@ class Transaction(NamedTuple):
     client_version: int = 0
     started_ms: int = -1
     updated_ms: int = -1
+    settled: int = 0
+    can_recover: bool = False
+    is_inherited: bool = False
 
     @property
     def exhausted(self) -> bool:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from broker.coordinator.transactions.survivors import MUST_ABORT, MUST_ABORT_TEXT
 from broker.coordinator.transactions.wire import METHOD_VERIFY, Send, decode_errors, encode_questions
 from broker.partition.verification import TransactionQuestion
 from chronik._kafka.errors import ErrorCode
@@ -30,6 +31,7 @@ _REPEATED = frozenset(
     }
 )
 _TEXTS = {
+    MUST_ABORT: MUST_ABORT_TEXT,
     ErrorCode.TRANSACTION_ABORTABLE: "the partition was not added to the transaction; abort it",
     ErrorCode.PRODUCER_FENCED: "the transaction has exceeded transaction.timeout.ms, or a newer producer has the same transactional id",
     ErrorCode.INVALID_PRODUCER_ID_MAPPING: "the transactional id belongs to another producer id",
@@ -48,8 +50,8 @@ class Verifier:
 
     __slots__ = ("_asked", "_clock", "_coordinator_of", "_enabled", "_later", "_scheduled", "_send", "_timer")
 
-    def __init__(self, clock: Clock, coordinator_of: Callable[[str], int], send: Send, enabled: Callable[[], bool]) -> None:
-        """`enabled` returns transaction.partition.verification.enable. If it is off, only partitions that must be added are sent to the
+    def __init__(self, clock: Clock, coordinator_of: Callable[[str], int], send: Send, enabled: Callable[[int], bool]) -> None:
+        """`enabled(producer id)`: whether the producer's writes are verified. If not, only partitions that must be added are sent to the
         coordinator."""
         self._clock = clock
         self._coordinator_of = coordinator_of
@@ -62,7 +64,7 @@ class Verifier:
 
     def verify(self, question: TransactionQuestion, done: Callable[[ErrorCode, str], None]) -> None:
         """Implements `broker.partition.verification.Verify`."""
-        if not question.add and not self._enabled():
+        if not question.add and not self._enabled(question.producer_id):
             done(ErrorCode.NONE, "")
             return
         self._ask(_PendingQuestion(question, self._clock.now_ms() + VERIFY_TIMEOUT_MS, done))

@@ -9,6 +9,7 @@ from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.levels import RELEASE_0_3, is_finalized
 from broker.metadata.operations.draft import Draft
 from broker.metadata.records import OTHER_NAMES, EpochsRetired
+from broker.metadata.terms import term_after
 
 UNSEEN_ELECTIONS = 10
 """Clients may know of elections that the controller has not heard of yet."""
@@ -24,8 +25,13 @@ def retire_epochs(draft: Draft, topic: TopicImage) -> None:
 
 def next_epoch(draft: Draft, topic: TopicImage) -> int:
     """An epoch above all that clients know of the topic."""
-    highest = max(topic.first_epoch, *(draft.policy.leader_epoch(partition.group_id) for partition in topic.partitions))
-    return (highest + UNSEEN_ELECTIONS) % FIRST_EPOCH_MAX
+    epochs = [draft.policy.leader_epoch(partition.group_id) for partition in topic.partitions]
+    epoch = max(topic.first_epoch, *epochs) + UNSEEN_ELECTIONS
+    is_any_unknown = min(epochs) <= 0  # no leader has announced itself since this node started
+    if is_any_unknown:
+        now_ms = draft.policy.wall_time_ms()
+        epoch = term_after(epoch, now_ms, now_ms)
+    return epoch % FIRST_EPOCH_MAX
 
 
 def first_epoch(image: MetadataImage, name: str, topic_id: bytes) -> int:

@@ -18,6 +18,7 @@ from broker.metadata.operations.draft import Draft, OperationResult
 from broker.metadata.operations.mirrors import MirrorOperation, check_own_settings
 from broker.metadata.operations.named_configs import NAMED_RESOURCES
 from broker.metadata.operations.operation import OperationBase
+from broker.metadata.operations.outages import maybe_note_outage
 from broker.metadata.operations.prefixes import ClaimPrefix
 from broker.metadata.operations.producer_ids import block_start
 from broker.metadata.operations.quotas import AlterQuotas
@@ -80,6 +81,7 @@ class EndForming(OperationBase, frozen=True, omit_defaults=True):
 class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
     """Sent by a broker at each start, with its addresses. `generation` is the one in its data directory, -1 for an empty directory that joins.
     `damaged_meta`: generation of its replica of `__meta` if the log of that is damaged; it gets a newer one. -1: it is not.
+    `after_outage`: all disks may have gone back since its last process. `is_copy`: its data directory is a copy.
 
     The result's `value` is the broker's current generation.
     """
@@ -99,6 +101,8 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
     started_ms: int = 0
     listeners: tuple[r.AdvertisedListener, ...] = ()
     settings: dict[str, str] | None = None
+    after_outage: bool = False
+    is_copy: bool = False
 
     def execute(self, draft: Draft) -> OperationResult:
         self._check_fields(draft.image.cluster_id)
@@ -124,6 +128,8 @@ class RegisterBroker(OperationBase, frozen=True, omit_defaults=True):
             self.listeners,
             self.settings,
         )
+        if self.after_outage and known is not None and known.incarnation != self.incarnation:
+            maybe_note_outage(draft, self.node_id, self.is_copy)
         if broker != known or self.listeners or self.settings is not None:  # other nodes may lack them: see `report_level`
             draft.add(broker_record(broker))
         if max(generation, draft.image.replica_generations.get((META_GROUP, self.node_id), 0)) <= self.damaged_meta:

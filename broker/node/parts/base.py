@@ -66,6 +66,8 @@ class NodeBase:
         self.started_ms = self.clock.now_ms()
         self.files = environment.files
         self.directory = str(config.data_dir)
+        self.provenance = environment.read_provenance(self.directory)  # before recovery writes there
+        self.write_seal = partial(environment.write_seal, self.directory)
         self.identities = IdentityStore(self.files, self.directory)
         self.memory = MemoryBudget(memory_budget_bytes(int_setting(self.settings, "queued.max.request.bytes"), environment.wal.memory_limit))
         entries, size = profile_limits(config.storage.profile)

@@ -213,6 +213,7 @@ class Member:
             journal_full=store.is_journal_full,
             remote=Reads(self.remote.cache, base.clock, base.tasks, base.troubles),
             resends=Resends(),
+            outage_number=lambda: base.image().outage.number,
         )
 
     def _topic_config(self, configs: Mapping[str, str]) -> TopicConfig:

@@ -1,6 +1,5 @@
 """All disks go back to an archive, while the clients keep running (docs/adr/0157)."""
 
-import re
 import shutil
 import signal
 import time
@@ -11,7 +10,6 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from kafka import KafkaProducer
 
 import chronik
-from broker.node.term_jump import TERMS_BEGIN_MS
 from chronik._kafka.client.producing.producer import Producer
 from chronik._kafka.records.reader import Record
 from tests.integration.jobs.topics.support import CHRONIK, started
@@ -49,10 +47,7 @@ def archive(cluster):
 
 
 def restore(cluster):
-    """A real restore takes longer than the few seconds by which elections can get ahead of the clock."""
     cluster.stop()
-    term = max(int(term) for node in cluster.nodes.values() for term in re.findall(r"Became leader for term (\d+)", node.log.read_text()))
-    wait_until("the clock to pass the terms", lambda: time.time() - TERMS_BEGIN_MS / 1000 > term + len(cluster.nodes))
     for node in cluster.nodes.values():
         shutil.rmtree(node.directory / "data")
         (node.directory / "archive").rename(node.directory / "data")
@@ -192,3 +187,19 @@ def test_a_handler_that_outlives_a_restore_runs_the_new_job_at_the_offset_of_its
         (tmp_path / "go").touch()
         worker.send_signal(signal.SIGCONT)
         wait_until("the new job", lambda: "new" in notes.read_text())
+
+
+def test_a_topic_that_is_created_again_after_a_restore_begins_above_its_forgotten_epochs(cluster):
+    archive(cluster)
+    make_topic(cluster, "orders", replicas=1)
+    with consumer_of(cluster, "alone") as consumer:
+        consumer.assign([TopicPartition("orders", 0, OFFSET_BEGINNING)])
+        produce(producer_of(cluster), "orders", [b"forgotten"])
+        (forgotten,) = consumer.consume(1, WAIT_S)
+    restore(cluster)
+    make_topic(cluster, "orders", replicas=1)
+    with consumer_of(cluster, "alone") as consumer:
+        consumer.assign([TopicPartition("orders", 0, 1, leader_epoch=forgotten.leader_epoch())])
+        new = [b"new-%d" % number for number in range(3)]
+        produce(producer_of(cluster), "orders", new)
+        wait_for_values(consumer, new)

@@ -222,8 +222,8 @@ class History(Backup):
         cluster_id, token, directory_id = (self.random.randbytes(16).hex() for _ in range(3))
         newest = self.archive.newest()
         claim = take_over(bucket, manifest.origin, cluster_id, token, "the restore")
-        image = new_image(manifest, newest, bucket.url, cluster_id, [Seat(node, restores=node == 1) for node in self.cluster.nodes])
-        source = Source(self.archive, access_to(bucket), manifest, image, first_term(manifest, newest))
+        image = new_image(manifest, newest, bucket.url, cluster_id, [Seat(node, restores=node == 1) for node in self.cluster.nodes], self.now_ms)
+        source = Source(self.archive, access_to(bucket), manifest, image, first_term(manifest, newest, self.now_ms))
         config = process.configure(config_of(1, self.cluster.seeds, False, process.budget_bytes))
         with closing(WalStore.open(process.files, "data", process.settings, wall_ms=lambda: self.now_ms)) as store:
             mark_for_ranges(process.files, "data")

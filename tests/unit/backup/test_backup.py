@@ -159,7 +159,7 @@ def test_users_and_acls_return_and_no_producer_id_is_used_again(world):
     world.save()
     image = restored(world.archive).image
     assert (image.users, list(image.acls.values())) == (world.image.users, [(acl,)])
-    assert image.next_producer_id > 1 << 32
+    assert image.next_producer_id == image.outage.loss_number > 1000
 
 
 def test_a_deleted_object_is_uploaded_again(world):

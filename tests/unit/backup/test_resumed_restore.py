@@ -19,7 +19,7 @@ from broker.backup.restore.cluster.filling import Outcome
 from broker.backup.restore.cluster.metadata import first_term, image_of, new_image
 from broker.backup.restore.cluster.placing import Seat, place
 from broker.backup.restore.cluster.replaying import empty_at
-from broker.backup.restore.nodes import creator, share
+from broker.backup.restore.nodes import creator, deciding, share
 from broker.backup.restore.nodes.creator import DECISION, Creator
 from broker.backup.restore.nodes.deciding import Request, agreed
 from broker.backup.restore.nodes.failures import Refusal
@@ -234,8 +234,8 @@ def test_a_seed_without_the_flag_is_no_first_voter():
 def test_an_earlier_backup_continues_above_the_terms_and_producers_of_the_newest():
     early = Manifest(1, "", "", 0, 2, metadata_of([(1,)]), {})
     newest = Manifest(2, "", "", 0, 1 << 20, metadata_of([(1,)], producers=1 << 40), {})
-    assert first_term(early, newest) > newest.term
-    assert new_image(early, newest, "memory://", "cd" * 16, [Seat(1)]).next_producer_id > 1 << 40
+    assert first_term(early, newest, newest.time_ms) > newest.term
+    assert new_image(early, newest, "memory://", "cd" * 16, [Seat(1)], newest.time_ms).next_producer_id > 1 << 40
 
 
 def test_replicas_with_different_losses_found_no_cluster():
@@ -332,6 +332,7 @@ def test_every_voter_of_a_founded_cluster_has_the_whole_log(seed, tmp_path, monk
     monkeypatch.setattr(creator, "PAUSE_S_MAX", 0)
     monkeypatch.setattr(creator, "PAUSE_S_MIN", 0)
     monkeypatch.setattr(share, "WalSettings", partial(replace, TINY))
+    monkeypatch.setattr(deciding, "first_term", lambda manifest, newest, now_ms: first_term(manifest, newest, manifest.time_ms))  # as `source_of`
     rng, bucket = Random(seed), open_bucket(RemoteConfig(url=f"file://{tmp_path}/bucket"))
     model = save_backup(bucket, rng, [(1,), (1, 2), (1, 2, 3)] * 2, value_bytes=100)
     nodes = Nodes(tmp_path, bucket.url, rng)

@@ -279,6 +279,7 @@ transactions = st.builds(
     client_version=st.integers(0, 2),
     started_ms=st.integers(-1, 2**42),
     updated_ms=st.integers(-1, 2**42),
+    settled=st.integers(0, 2**53),
 )
 
 

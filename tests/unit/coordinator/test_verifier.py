@@ -17,7 +17,7 @@ def test_the_coordinator_of_an_id_is_looked_up_once_for_all_its_partitions() -> 
         return 1
 
     sent: list[int] = []
-    verifier = Verifier(clock, coordinator_of, lambda node, _method, _payload, _done: sent.append(node), lambda: True)
+    verifier = Verifier(clock, coordinator_of, lambda node, _method, _payload, _done: sent.append(node), lambda producer_id: True)
     for partition in range(100):
         verifier.verify(TransactionQuestion("long", 7, 0, "events", partition, True), lambda _error, _message: None)
     clock.turn()

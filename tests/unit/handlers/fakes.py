@@ -402,7 +402,7 @@ class FakeTransactions:
         self.found: list[Transaction] = []
         self.failure: KafkaError | None = None
 
-    def init_producer(self, *call: Any) -> None:
+    def init_producer(self, *call: Any, can_recover: bool) -> None:
         self._answer("init", *call)
 
     def add_partitions(self, *call: Any, request_bytes: int) -> None:

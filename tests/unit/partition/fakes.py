@@ -225,6 +225,7 @@ class Replica:
         self.read_cache = ReadCache(1 << 20)
         self.group = FakeGroup(voters, lambda: self.wall_ms)
         self.checks_wanted = 0
+        self.outage_number = 0
         self.partition = self.make_partition()
         self.partition.configure(config or TopicConfig())
 
@@ -238,6 +239,7 @@ class Replica:
             read_cache=self.read_cache,
             verify=self.verify,
             check_retention=self._check,
+            outage_number=lambda: self.outage_number,
         )
         partition = Partition("topic", 0, TOPIC_ID, context)
         partition.attach(self.group)  # type: ignore[arg-type]

@@ -34,6 +34,17 @@ def resent(replica: Replica, records: bytearray) -> AppendResult:
     return replica.produce(records)
 
 
+def test_a_producer_from_before_an_outage_continues_after_a_gap(leader: Replica) -> None:
+    leader.outage_number = 8
+    for producer_id in (7, 8):
+        leader.produce(idempotent(0, producer_id=producer_id))
+    assert resent(leader, idempotent(5)).error is ErrorCode.NONE
+    assert leader.produce(idempotent(6)).error is ErrorCode.NONE
+    assert resent(leader, idempotent(5, producer_id=8)).error is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    for _ in range(2):
+        assert error_of(leader, idempotent(3)) is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
 def test_retries_of_the_last_five_batches_get_their_original_offsets(leader: Replica) -> None:
     for sequence in range(6):
         assert leader.produce(idempotent(sequence)).base_offset == sequence

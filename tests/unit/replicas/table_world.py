@@ -58,7 +58,7 @@ class FakeStore:
 class FakeDriver:
     def __init__(self, node: int) -> None:
         self.identity = SimpleNamespace(node=node)
-        self.elections = SimpleNamespace(prefer=lambda _: None)
+        self.elections = SimpleNamespace(prefer=lambda _: None, require_term=lambda group, term: None)
         self.closed: list[GroupId] = []
         self.errors: list[BaseException] = []
         self.fatal = self.errors.append
@@ -66,7 +66,7 @@ class FakeDriver:
         self.peers: dict[int, Any] = {}
 
     def open_group(self, log: FakeLog, machine: Any, replica: int, owner: Any) -> Any:
-        return SimpleNamespace(group_id=log.group_id, name=f"{log.topic}-0", log=log, core=SimpleNamespace(replica=replica))
+        return SimpleNamespace(group_id=log.group_id, name=f"{log.topic}-0", log=log, fresh=False, core=SimpleNamespace(replica=replica))
 
     def close_group(self, group: GroupId) -> None:
         self.closed.append(group)

@@ -6,11 +6,13 @@ from random import Random
 
 from crc32c import crc32c
 
+from broker.metadata.levels import RELEASE_0_9
 from broker.metadata.operations.machine import MetadataMachine
 from broker.metadata.records import (
     BrokerRegistered,
     BrokerUnregistered,
     ClusterCreated,
+    FeatureLevelRaised,
     PartitionSpec,
     ProducerIdBlock,
     Record,
@@ -20,7 +22,8 @@ from broker.metadata.records import (
     encode_records,
 )
 from broker.metadata.replication.snapshots import newest_usable
-from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD, Survey, read_image, recover_alone, survey
+from broker.metadata.terms import TERMS_BEGIN_MS
+from broker.replicas.forced_recovery import Survey, read_image, recover_alone, survey
 from raft.core.cluster_id import next_recovery
 from raft.core.membership import Membership, decode, encode, simple
 from raft.core.replica_id import replica_of
@@ -35,6 +38,8 @@ from wal.snapshot import SnapshotStore
 CLUSTER = b"twelve-bytes" + bytes(4)
 TOPIC = b"t" * 16
 SPECS = (PartitionSpec((1, 2, 3)), PartitionSpec((2, 3)), PartitionSpec((1, 2)))
+SECONDS = 20_000_000
+NOW_MS = TERMS_BEGIN_MS + 1000 * SECONDS
 METADATA: list[Record] = [ClusterCreated(CLUSTER.hex()), *brokers(3), ProducerIdBlock(5000), TopicCreated("t", TOPIC, SPECS)]
 
 
@@ -69,7 +74,7 @@ class Disk:
         return survey(self.store, SnapshotStore(self.files, "/snapshots"), 1)
 
     def recover(self) -> None:
-        recover_alone(self.store, self.survey(), 1, next_recovery(CLUSTER).hex())
+        recover_alone(self.store, self.survey(), 1, next_recovery(CLUSTER).hex(), NOW_MS, NOW_MS)
         self.store.close()
         self.store = self.open()
 
@@ -93,7 +98,7 @@ def test_the_survivor_is_the_only_voter_and_keeps_uncommitted_entries() -> None:
     for group, log in disk.store.groups.items():
         assert decode(log.configurations[-1][1]) == simple([1])
         assert log.configurations[-1][0] == before[group] + 1
-        assert (log.last_term, log.hard_state) == (4 + TERMS_AHEAD, (4 + TERMS_AHEAD, 1))
+        assert (log.last_term, log.hard_state) == (SECONDS, (SECONDS, 1))
 
 
 def test_the_metadata_forgets_the_other_nodes_and_names_lost_partitions() -> None:
@@ -103,7 +108,15 @@ def test_the_metadata_forgets_the_other_nodes_and_names_lost_partitions() -> Non
     assert image.cluster_id == next_recovery(CLUSTER).hex()
     assert list(image.brokers) == [1]
     assert image.lost == {group_id(TOPIC, 1)}
-    assert image.next_producer_id == 5000 + PRODUCER_IDS_AHEAD
+    assert not image.outage.number  # earlier releases cannot read it
+
+
+def test_the_recovery_of_a_finalized_cluster_is_an_outage_with_a_loss() -> None:
+    disk = Disk()
+    disk.write([FeatureLevelRaised(RELEASE_0_9)])
+    disk.recover()
+    image = disk.survey().image
+    assert image.outage.loss_number == image.outage.number == image.next_producer_id == NOW_MS * 1000
 
 
 def test_a_newer_replica_id_in_any_log_is_never_given_again() -> None:
@@ -130,7 +143,7 @@ def test_unusable_replicas_stay_as_they_are() -> None:
     assert [group.unusable for group in found.groups] == ["", "its replica here is damaged: a flipped bit", "node 1 is not a member of the group"]
     assert list(found.lost.values()) == ["t-0", "t-1", "t-2"]
     before = (first.last_index, third.last_index)
-    recover_alone(disk.store, found, 1, next_recovery(CLUSTER).hex())
+    recover_alone(disk.store, found, 1, next_recovery(CLUSTER).hex(), NOW_MS, NOW_MS)
     assert (first.last_index, third.last_index) == before
 
 

@@ -1,7 +1,6 @@
 """The metadata and the owner record of a cluster that begins with a backup (docs/adr/0103). `filling.py` restores its partitions.
 
-As in a forced recovery, terms and producer ids continue far above those that clients have seen. Functions block. Only `take_over` writes to the
-bucket.
+Like a forced recovery, a restore counts as an outage with a loss (docs/adr/0157). Functions block. Only `take_over` writes to the bucket.
 """
 
 from __future__ import annotations
@@ -15,11 +14,12 @@ from broker.backup.restore.cluster.placing import Seat, place
 from broker.backup.restore.cluster.replaying import next_entry
 from broker.metadata.builder import ImageBuilder
 from broker.metadata.image import MetadataImage
+from broker.metadata.operations.outages import next_outage
 from broker.metadata.operations.prefixes import read_only_prefixes
 from broker.metadata.records import PrefixClaimed, decode_records
+from broker.metadata.terms import term_after
 from broker.remote.bucket import Bucket
 from broker.remote.owner import Owner, read_owner, write_owner
-from broker.replicas.forced_recovery import PRODUCER_IDS_AHEAD, TERMS_AHEAD
 from raft.core.membership import encode, simple
 from wal.api import WalStore
 from wal.entry import META_GROUP, META_TOPIC
@@ -36,14 +36,15 @@ def saved_image(manifest: Manifest) -> MetadataImage:
     return image_of(manifest.metadata)
 
 
-def first_term(manifest: Manifest, newest: Manifest) -> int:
+def first_term(manifest: Manifest, newest: Manifest, now_ms: int) -> int:
     """`newest`: clients have seen its terms too, if an earlier backup is restored."""
-    return max(manifest.term, newest.term) + TERMS_AHEAD
+    return term_after(max(manifest.term, newest.term), newest.time_ms, now_ms)
 
 
-def new_image(manifest: Manifest, newest: Manifest, url: str, cluster_id: str, seats: Sequence[Seat]) -> MetadataImage:
+def new_image(manifest: Manifest, newest: Manifest, url: str, cluster_id: str, seats: Sequence[Seat], now_ms: int) -> MetadataImage:
     """The saved metadata with new replicas, and without everything that concerns the former nodes. `url`: where the backup is."""
     saved = saved_image(manifest)
+    outage = next_outage(saved_image(newest), is_loss=True, now_ms=now_ms)
     topics = place(saved, manifest.chains, seats)
     return replace(
         saved,
@@ -53,7 +54,8 @@ def new_image(manifest: Manifest, newest: Manifest, url: str, cluster_id: str, s
         replica_generations={},
         topics=topics,
         topics_by_id={topic.topic_id: topic for topic in topics.values()},
-        next_producer_id=max(saved.next_producer_id, saved_image(newest).next_producer_id) + PRODUCER_IDS_AHEAD,
+        next_producer_id=max(saved.next_producer_id, outage.number),
+        outage=outage,
         prefixes=read_only_prefixes(saved, url),
         removals={},
         deleting={},

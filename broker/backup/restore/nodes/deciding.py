@@ -77,9 +77,10 @@ class Planner:
         newest = manifest if self.request.at_ms is None else choose(archive, None, allows_partial=True)[0]
         restoring = [Seat(broker.node_id, broker.rack) for status in self.statuses.values() for broker in status.brokers]
         seats = sorted([*restoring, *(Seat(node, restores=False) for node in self.joiners)])
-        image = new_image(manifest, newest, wanted.url, self.cluster_id, seats)
+        now_ms = time.time_ns() // 1_000_000
+        image = new_image(manifest, newest, wanted.url, self.cluster_id, seats, now_ms)
         try:
-            adapted = adapt(image, manifest, self.config, len(seats), time.time_ns() // 1_000_000, self.request.takes_over)
+            adapted = adapt(image, manifest, self.config, len(seats), now_ms, self.request.takes_over)
         except BackupError as error:
             raise Refusal(Cause.USAGE, f"nothing is restored, because {error}") from error
         for node, status in self.statuses.items():
@@ -93,7 +94,7 @@ class Planner:
             wanted=wanted,
             number=manifest.number,
             time_ms=manifest.time_ms,
-            term=first_term(manifest, newest),
+            term=first_term(manifest, newest, now_ms),
             metadata=encode_records(list(image_records(adapted.image))),
             brokers=tuple(sorted(seat.broker for seat in restoring)),
             skipped=tuple(skipped),

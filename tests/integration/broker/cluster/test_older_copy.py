@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from broker.node.older_copy import ACCEPT_FILE
-from broker.node.term_jump import TERMS_SKIPPED
 from broker.node.witness import PeersFile
 from tests.integration.support.clients import consume, make_topic, produce, producer_of
 from tests.integration.support.nodes import exit_of
@@ -111,7 +110,7 @@ def test_a_node_without_seeds_skips_no_terms_while_other_nodes_remember_it(tmp_p
 
         wait_until("its election", leads)
         terms = sorted({int(term) for one in cluster.nodes.values() for term in re.findall(r"Became leader for term (\d+)", one.log.read_text())})
-        assert max(later - earlier for earlier, later in pairwise(terms)) < TERMS_SKIPPED[0] - 1
+        assert max(later - earlier for earlier, later in pairwise(terms)) < 15
 
 
 @pytest.mark.slow
