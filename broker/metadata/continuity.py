@@ -6,7 +6,10 @@ from broker.metadata.image import MetadataImage
 from broker.metadata.records import OTHER_NAMES
 
 ELECTIONS_MAX = 1 << 16
-"""A higher term does not come from elections, but from the jump after an outage, a restore or a forced recovery."""
+"""A higher term does not come from elections, but from the jump after an outage, a restore or a forced recovery.
+
+That also shows the outages before the upgrade to 0.9.0 was finalized, which `__meta` has not noted.
+"""
 
 
 def is_complete(image: MetadataImage, meta_term: int, name: str, topic_id: bytes) -> bool:
@@ -14,7 +17,7 @@ def is_complete(image: MetadataImage, meta_term: int, name: str, topic_id: bytes
 
     The caller may know of the topic before `image` does.
     """
-    if meta_term >= ELECTIONS_MAX:
+    if image.outage.number or meta_term >= ELECTIONS_MAX:
         return False
     topic = image.topics.get(name)
     if topic is None:

@@ -7,7 +7,7 @@ import pytest
 
 from broker.metadata.continuity import ELECTIONS_MAX, is_complete
 from broker.metadata.image import MetadataImage, TopicImage
-from broker.metadata.records import EpochsRetired
+from broker.metadata.records import EpochsRetired, OutageNoted
 from gateway.registry.ids import SchemaIds
 from gateway.registry.schema import Schema
 from gateway.registry.state import State, schema_record
@@ -63,3 +63,7 @@ def test_an_id_that_is_in_use_in_any_context_is_skipped():
 def test_a_topic_is_complete_until_an_outage_or_a_successor(topic, retired, term, expected):
     image = MetadataImage(topics={"t": topic} if topic else {}, retired_epochs={"t": EpochsRetired("t", b"former id", 11)} if retired else {})
     assert is_complete(image, term, "t", b"id") == expected
+
+
+def test_a_noted_outage_counts_although_a_wrong_clock_has_kept_the_term_low():
+    assert not is_complete(MetadataImage(outage=OutageNoted(number=1)), 2, "t", b"id")
