@@ -23,6 +23,10 @@ class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
     is_first_hand: bool = False
     saw_end: bool = False
 
+    def durable(self) -> Sighting:
+        """Return the part that stays true when the node restarts."""
+        return Sighting(self.directory_id, self.incarnation, self.flushed_number)
+
 
 class Recovered(msgspec.Struct, frozen=True):
     """The state of a data directory at a start: its last process, its last flush, and whether any of it is damaged."""

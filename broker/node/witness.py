@@ -89,7 +89,7 @@ class Witness:
         self._file = PeersFile(base.files, base.directory)
         self._stored = self._file.load()
         self._context: Context | None = None
-        self._out_of_date: dict[int, int] = {}  # node -> the incarnation that this node knew when it found the older copy
+        self._out_of_date: dict[int, Sighting] = {}  # by node: the sighting that has proved an older copy
         self._told_addresses: dict[int, str] = {}  # of the nodes that have asked
         self._idle = asyncio.Event()  # no write of the file runs
         self._idle.set()
@@ -115,7 +115,8 @@ class Witness:
 
     def testimony(self) -> Testimony:
         sightings = self._sightings()
-        still_stopped = [node for node, known in self._out_of_date.items() if node in sightings and sightings[node].incarnation == known]
+        # A node that has been seen again since runs with another directory than the refused one.
+        still_stopped = [node for node, proof in self._out_of_date.items() if node in sightings and sightings[node].durable() == proof]
         return Testimony(
             self._base.node_id,
             self.cluster_id,
@@ -140,7 +141,7 @@ class Witness:
             self._told_addresses[node] = testimony.addresses[node]
         seen = self._sightings().get(node)
         if seen is not None and testimony.recovered is not None and testimony.recovered.lacks(seen):
-            self._out_of_date[node] = seen.incarnation
+            self._out_of_date[node] = seen.durable()
         else:
             self._out_of_date.pop(node, None)
         if self.on_testimony is not None:
@@ -205,7 +206,7 @@ class Witness:
         if not self._is_changed or self._context is None:
             return
         self._is_changed = False
-        sightings = {node: Sighting(seen.directory_id, seen.incarnation, seen.flushed_number) for node, seen in self._sightings().items()}
+        sightings = {node: seen.durable() for node, seen in self._sightings().items()}
         addresses = self._stored.addresses | self._base.links.peers
         content = StoredPeers(sightings, {node: addresses[node] for node in sightings if node in addresses})
         if content != self._stored:
@@ -232,12 +233,13 @@ class Witness:
 
 
 def _saw_end(context: Context, peer: Peer) -> bool:
-    """Whether the peer's process has ended, and this node has not lost sight of another peer since.
+    """Whether the peer's process has ended, and this node has not lost another peer at that time or since.
 
-    If one has fallen silent, this node may be cut off or have been paused. The peer may then have run again, with that other one as its majority.
+    Otherwise this node may be the one that is cut off, perhaps by a firewall that closes connections. The peer may then have gone on,
+    or have run again, with that other one as its majority.
     """
     if not peer.has_ended():
         return False
-    silent_before_ms = peer.closed_ms - context.timing.suspect_after
-    silent = [other for other in context.peers.values() if not other.has_ended() and not context.responds(other)]
-    return all(other.responded_ms == NEVER or other.responded_ms < silent_before_ms for other in silent)
+    heartbeat_gap_ms = context.timing.suspect_after // 2
+    lost = [other for other in context.peers.values() if other is not peer and (other.has_ended() or not context.responds(other))]
+    return all(other.responded_ms == NEVER or other.responded_ms < peer.closed_ms - heartbeat_gap_ms for other in lost)

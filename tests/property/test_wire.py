@@ -222,6 +222,18 @@ def test_calls_have_the_documented_bytes() -> None:
     assert decode_batch(with_tables(b"", calls=rows))[1].calls == [Call(7, "ask", b"hi")]
 
 
+def test_the_number_of_the_last_flush_has_a_checksum_of_its_own() -> None:
+    heartbeat = Batch(beat=7)
+    heartbeat.flushed_number = 5
+    official, number = official_batch(heartbeat), bytes.fromhex("0500000000000000")
+    assert official.flushed == number + crc32c(number).to_bytes(4, "little")
+    assert official.headers_crc == official_batch(Batch(beat=7)).headers_crc, "earlier releases skip the field"
+    assert decode_batch(memoryview(official.SerializeToString()))[1].flushed_number == 5
+    official.flushed = b"\x06" + official.flushed[1:]
+    with pytest.raises(WireError, match="checksum"):
+        decode_batch(memoryview(official.SerializeToString()))
+
+
 def test_checksum_covers_cluster_and_sender() -> None:
     official = official_batch(Batch(beat=7))
     official.beat = 8

@@ -36,7 +36,9 @@ EFFECTS = {
         event_remake_on_slow_disk event_restart_orderly joined_late move_accepted moved_and_killed refused_for_good removed_while_frozen
         snapshot_sent throttled
     """,
-    "older_disks": "older_copy_refused behind_killed behind_paused behind_cut_off witness_killed witness_paused restarted_after_snapshot",
+    "older_disks": """
+        older_copy_refused behind_killed behind_paused behind_cut_off behind_rejected witness_killed witness_paused restarted_after_snapshot
+    """,
     "wide": """
         fetch_compared incremental_fetch log_start_moved leader_moved woken_by_records woken_by_NOT_LEADER_OR_FOLLOWER woken_by_OFFSET_OUT_OF_RANGE
         woken_by_TOPIC_AUTHORIZATION_FAILED woken_by_UNKNOWN_TOPIC_OR_PARTITION

@@ -238,6 +238,7 @@ def test_acknowledged_records_are_saved_and_reported(outage):
     if random.random() < 0.5:
         older.crash()
         older.start()
+        outage.wait(lambda: older.serving)
     outage.write(12)
     creates_topic = random.random() < 0.5
     if creates_topic:

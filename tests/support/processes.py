@@ -89,6 +89,7 @@ class NodeProcess:
 
     def settings(self) -> dict[str, str]:
         """Its configuration, as environment variables."""
+        is_this_release = self.program[-len(chronik.program()) :] == chronik.program()  # also behind a wrapper
         return {
             "CHRONIK_NODE_ID": str(self.node),
             "CHRONIK_KAFKA_PORT": str(self.kafka),
@@ -98,7 +99,7 @@ class NodeProcess:
             "CHRONIK_ADVERTISED_HOST": self.host,
             **({"CHRONIK_TEST_FAULTS": str(self.fault_file)} if self.fault_file.exists() else {}),
             **({"CHRONIK_CLUSTER_ENABLED": "true", "CHRONIK_SEED_NODES": self.seeds} if self.seeds else {}),
-            **({PEER_WAIT: "1000"} if self.seeds and self.program == chronik.program() else {}),
+            **({PEER_WAIT: "1000"} if self.seeds and is_this_release else {}),
             **self.environment,
         }
 

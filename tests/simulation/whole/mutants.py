@@ -35,14 +35,14 @@ def _sightings_are_not_stored() -> list[Patch]:
     return [(witness.PeersFile, "load", lambda file: witness.StoredPeers())]
 
 
-def _silence_counts_as_the_end() -> list[Patch]:
-    return [(witness, "_saw_end", lambda context, peer: True)]
+def _closed_sessions_count_as_the_end() -> list[Patch]:
+    return [(witness, "_saw_end", lambda context, peer: peer.has_ended())]
 
 
 OLDER_DISK_MUTANTS = {
     "older copies: absent nodes are not awaited": Mutant(_absent_nodes_are_not_awaited, "LostWrite", seed=3, options={"nodes": 3}),
-    "older copies: a restarted node forgets its peers": Mutant(_sightings_are_not_stored, "LostWrite", seed=3, options={"nodes": 3}),
-    "older copies: a node that was away claims to have seen the end": Mutant(_silence_counts_as_the_end, options={"nodes": 3}),
+    "older copies: a restarted node forgets its peers": Mutant(_sightings_are_not_stored, "LostWrite", seed=5, options={"nodes": 3}),
+    "older copies: a node behind a firewall claims to have seen the end": Mutant(_closed_sessions_count_as_the_end, options={"nodes": 3}),
 }
 NODE_MUTANTS = {
     "moves: replicas are made from metadata that may be old": Mutant(

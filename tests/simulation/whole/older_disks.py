@@ -94,7 +94,7 @@ class OlderDisks(WholeCluster):
         return process.incarnation, process.store.flushed_number
 
     def _leave_behind(self, process: Process) -> None:
-        way = self.random.choice(("killed", "paused", "cut_off"))
+        way = self.random.choice(("killed", "paused", "cut_off", "rejected"))
         self.counts[f"behind_{way}"] += 1
         if way == "killed":
             process.crash()
@@ -102,6 +102,10 @@ class OlderDisks(WholeCluster):
             process.clock.stopped = True
         else:
             self.cut_off(process)
+        if way == "rejected":  # a firewall closes its connections, as the end of each peer would
+            for (dialler, target, _), session in list(self.network.sessions.items()):
+                if process.id in (dialler, target):
+                    self.network.close(session, "reset")
 
     def _send_away(self, process: Process) -> None:
         way = self.random.choice(("killed", "killed", "paused"))

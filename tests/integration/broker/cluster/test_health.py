@@ -117,7 +117,8 @@ def test_a_node_that_joins_says_what_it_waits_for(cluster: ProcessCluster) -> No
     node.kill()
     node.start()
     wait_until("the admin interface", lambda: node.get("/health")[0] == 503)
-    wait_until("the reasons", lambda: "quorum not reached" in str(health(node)))
+    wait_until("the reasons", lambda: "it cannot start without a majority" in str(health(node)))
+    wait_until("why they are absent", lambda: "the node is not running" in str(health(node)))
     assert node.get("/health/ready")[0] == 503
 
 

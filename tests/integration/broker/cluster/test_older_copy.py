@@ -143,6 +143,7 @@ def test_a_restart_beside_a_dead_node_does_not_wait(tmp_path: Path) -> None:
         dead, first, second = cluster.nodes.values()
         make_topic(cluster, "orders")
         dead.kill()
+        wait_until("its loss to be noticed", lambda: "has not responded since" in second.get("/health")[1])
         for node, end in ((first, first.terminate), (second, second.kill)):
             produce(producer_of(cluster), "orders", [b"espresso"])
             end()
