@@ -13,12 +13,15 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import traceback
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
 from tests.chaos.small_logs import read_partition
 from tests.conformance import definitions
+from tests.integration.support.histories import run_history
+from tests.integration.support.surviving import ClientFailedError
 from tests.support.processes import ROOT, ProcessCluster, wait_until
 from tools.harness import jars
 
@@ -347,6 +350,52 @@ def quick_transactions(c: Cluster) -> None:
         raise Failed(f"a read_committed consumer saw {len(seen)} of {len(expected)} records: {seen[:3]} …")
 
 
+class JavaProducer:
+    """Implements `tests.integration.support.surviving.SurvivingProducer`, with the epoch bump of KIP-890."""
+
+    fatal_steps: frozenset[str] = frozenset()
+
+    def __init__(self, bootstrap: str, transactional_id: str | None) -> None:
+        command = [*JAVA, str(HERE / "SurvivingProducer.java"), bootstrap, *filter(None, [transactional_id])]
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        if transactional_id:
+            self._ask("init")
+
+    def begin(self) -> None:
+        self._ask("begin")
+
+    def send(self, topic: str, value: bytes) -> None:
+        self._ask(f"send {topic} {value.decode()}")
+
+    def send_offset(self, group: str, topic: str, offset: int) -> None:
+        self._ask(f"offset {group} {topic} {offset}")
+
+    def commit(self) -> None:
+        self._ask("commit")
+
+    def abort(self) -> None:
+        self._ask("abort")
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.communicate()
+
+    def _ask(self, command: str) -> None:
+        print(command, file=self._process.stdin, flush=True)
+        answers = (line for line in self._process.stdout or () if line.startswith(("OK", "FAILED")))
+        answer = next(answers, "the program has ended").strip()
+        if answer != "OK":
+            raise ClientFailedError(answer)
+
+
+def running_producers(c: Cluster) -> None:
+    """Java's producers must outlive random restarts, restores and forced recoveries of a node of their own."""
+    try:
+        run_history(c.folder / "history", seed=1, nodes=1, events=12, kinds=[JavaProducer])
+    except (AssertionError, ClientFailedError) as error:
+        raise Failed("".join(traceback.format_exception(error))) from None
+
+
 CHECKS: dict[str, Callable[[Cluster], None]] = {
     "definitions of messages": lambda c: definitions.compare(JARS),
     "kafka-topics": kafka_topics,
@@ -371,6 +420,7 @@ CHECKS: dict[str, Callable[[Cluster], None]] = {
     "ClientCompatibilityTest": client_compatibility_test,
     "kafka-transactions": kafka_transactions,
     "quick transactions": quick_transactions,
+    "running producers": running_producers,
     "Kafka Streams word count, exactly_once_v2, across compaction": streams_word_count,
     "schema registry, across compaction": schema_registry,
 }
