@@ -512,7 +512,7 @@ def image_records(image: MetadataImage) -> Iterator[r.Record]:
                 yield r.ConfigChanged(resource_type, name, key, value)
     if image.next_producer_id:
         yield r.ProducerIdBlock(image.next_producer_id)
-    if image.outage.number:
+    if image.outage.number or image.outage.never:
         yield image.outage
     if image.feature_level:
         yield r.FeatureLevelRaised(image.feature_level)

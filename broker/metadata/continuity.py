@@ -8,16 +8,17 @@ from broker.metadata.records import OTHER_NAMES
 ELECTIONS_MAX = 1 << 16
 """A higher term does not come from elections, but from the jump after an outage, a restore or a forced recovery.
 
-That also shows the outages before the upgrade to 0.9.0 was finalized, which `__meta` has not noted.
+That shows the outages of an upgraded cluster, which `__meta` has not always noted.
 """
 
 
 def is_complete(image: MetadataImage, meta_term: int, name: str, topic_id: bytes) -> bool:
-    """False after any outage of all nodes, because their disks may have gone back, and if another topic has had the name.
+    """False after an outage of all nodes in which their disks may have gone back, and if another topic has had the name.
 
     The caller may know of the topic before `image` does.
     """
-    if image.outage.number or meta_term >= ELECTIONS_MAX:
+    has_unnoted_outage = not image.outage.never and meta_term >= ELECTIONS_MAX
+    if image.outage.number or has_unnoted_outage:
         return False
     topic = image.topics.get(name)
     if topic is None:

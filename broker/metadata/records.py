@@ -177,12 +177,14 @@ class OutageNoted(RecordBase, frozen=True, omit_defaults=True):
 
     `number`: rises with each outage; all earlier producer ids are below it, and are reserved. `loss_number`: that of the last outage with evidence of
     a loss. `first_epoch`: the lowest leader epoch of new partitions. `incarnations`: of the brokers' last processes, by node id.
+    `never`: the record with which a new cluster begins. An upgraded one cannot know that it has had no outage.
     """
 
     number: int = 0
     loss_number: int = 0
     first_epoch: int = 0
     incarnations: dict[int, int] = {}
+    never: bool = False
 
 
 class ReplicasAssigned(RecordBase, frozen=True, omit_defaults=True):

@@ -11,7 +11,7 @@ from broker import settings
 from broker.metadata import records as r
 from broker.metadata.builder import DEFAULT_BROKER, RESOURCE_BROKER, RESOURCE_TOPIC, broker_record
 from broker.metadata.image import BrokerImage, MetadataImage
-from broker.metadata.levels import ACLS, GROUP_KINDS, LARGE_BATCHES, RANGES, TRASH
+from broker.metadata.levels import ACLS, GROUP_KINDS, LARGE_BATCHES, RANGES, RELEASE_0_9, TRASH
 from broker.metadata.operations.acls import CreateAcls, DeleteAcls
 from broker.metadata.operations.acls import check_settings as check_acl_settings
 from broker.metadata.operations.draft import Draft, OperationResult
@@ -64,6 +64,8 @@ class CreateCluster(OperationBase, frozen=True, omit_defaults=True):
             draft.add(r.ClusterCreated(self.cluster_id))
             if self.feature_level:
                 draft.add(r.FeatureLevelRaised(self.feature_level))
+            if self.feature_level >= RELEASE_0_9:
+                draft.add(r.OutageNoted(never=True))
             if self.is_forming:
                 draft.add(r.FormingChanged(True))
         return OperationResult()

@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from contextlib import contextmanager
 from random import Random
@@ -123,6 +124,9 @@ def test_no_id_gets_a_second_meaning(tmp_path, first, seed):
         registry.archive()
         registry.back_up()
         registry.send()
+        if sys.platform == "linux":  # only there can a node prove that its disk has not gone back
+            cluster.stop()
+            cluster.start()
         registry.send()
         assert registry.issued == [1, 2]
         for loss in (first, random.choice(LOSSES)):

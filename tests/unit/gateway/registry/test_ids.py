@@ -65,5 +65,9 @@ def test_a_topic_is_complete_until_an_outage_or_a_successor(topic, retired, term
     assert is_complete(image, term, "t", b"id") == expected
 
 
+def test_a_restart_that_is_not_noted_keeps_the_small_ids_of_a_new_cluster():
+    assert is_complete(MetadataImage(outage=OutageNoted(never=True)), ELECTIONS_MAX, "t", b"id")
+
+
 def test_a_noted_outage_counts_although_a_wrong_clock_has_kept_the_term_low():
     assert not is_complete(MetadataImage(outage=OutageNoted(number=1)), 2, "t", b"id")
