@@ -104,7 +104,7 @@ class RaftConfig:
         Kind.MS, 80, "Time between heartbeats; at most a tenth of the election timeout. An idle node waits twice as long.", 1, 60_000
     )
     peer_wait_ms: int = key(
-        Kind.MS, 60_000, "Time for which a starting node waits for absent nodes, if only they can know that its disk has gone back.", 0, 3_600_000
+        Kind.MS, 30_000, "Time for which a starting node waits for absent nodes, if only they can know that its disk has gone back.", 0, 3_600_000
     )
     commit_batch_timeout_ms: int = key(Kind.MS, 20, "Time for which records gather behind a running fsync.", 0, 1_000)
     max_pending_entries: int = key(Kind.INT, 100_000, "Uncommitted entries of a node; further records wait.", 100, 2**31 - 1)
