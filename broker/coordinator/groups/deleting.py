@@ -13,7 +13,7 @@ from broker.coordinator.groups.config import GroupConfig
 from broker.coordinator.groups.managed_group import ManagedGroup
 from broker.coordinator.groups.membership import NEXT_TURN, FindGroup, Membership, Steps
 from broker.coordinator.groups.offsets import TopicPartition
-from broker.coordinator.groups.records import OffsetKey, group_tombstone, offset_tombstone, tombstones
+from broker.coordinator.groups.records import OffsetKey, group_tombstone, offset_tombstone, removal_record, tombstones
 from broker.coordinator.groups.sparing import OffsetSparing
 from broker.coordinator.groups.state import GroupEntry, GroupsState
 from broker.coordinator.runtime.machine import Outcome, Write
@@ -113,7 +113,8 @@ class Deleter:
 
 def _group_tombstones(group_id: str, entry: GroupEntry) -> list[Write]:
     classic = [group_tombstone(group_id)] if entry.group is not None else []
-    return classic + tombstones(entry.managed.values if entry.managed is not None else ())
+    removal = [removal_record(group_id, None)] if entry.removal is not None else []
+    return classic + removal + tombstones(entry.managed.values if entry.managed is not None else ())
 
 
 def _is_large(group_id: str, entry: GroupEntry) -> bool:

@@ -138,7 +138,6 @@ class GroupsMachine:
         self._timers = TimerWheel(clock, 1)
         self._wall_time_ms = wall_time_ms
         self._ages = ages or (lambda: Ages(wall_time_ms()))
-        self._removed = RemovedMembers(clock)
         self._responses = PacedCalls(clock)
         self._sparing = sparing
         self._warn_at_ms = 0
@@ -147,6 +146,7 @@ class GroupsMachine:
         self._shard: Shard | None = None
         self._leadership = 0  # counts changes of leadership, odd while leading; older timers have no effect
         self.state = GroupsState()
+        self._removed = RemovedMembers(clock, self.state, lambda: self.shard, image)
         self.rebalancer = Rebalancer(config, GroupContext(clock, wall_time_ms, new_id, self._later, memory), self._stored)
         surroundings = Surroundings(
             clock,
@@ -199,6 +199,8 @@ class GroupsMachine:
         for group_id, entry in self.state.entries.items():
             if entry.group is not None:
                 self.rebalancer.take_over(group_id, entry.group)
+            if entry.removal is not None:
+                self._removed.take_over(group_id, entry.removal)
         self.managed.lead()
         self._schedule_expiry(self._expiry_in_ms)
 
@@ -414,11 +416,12 @@ class GroupsMachine:
             self.managed.run(type(managed), group_id, lambda group: group.remove_all(), done, failed)
         else:
             members = classic.members.values() if classic is not None else ()
-            self._removed.add(group_id, members)
-            self.leave(group_id, [(one.member_id, one.instance_id) for one in members], done, failed)
+            identities = [(one.member_id, one.instance_id) for one in members]
+            self._removed.add(group_id, members, lambda _: self.leave(group_id, identities, done, failed), failed)
 
     def commit(self, request: CommitRequest, done: Callable[[dict[TopicPartition, ErrorCode]], None], failed: Failed, request_bytes: int = 0) -> None:
         """Commit offsets. Counts as a heartbeat of the member."""
+        self._removed.on_request(request.group_id, request.member_id)
 
         def run() -> Outcome[dict[TopicPartition, ErrorCode]]:
             self._removed.check_commit(request)

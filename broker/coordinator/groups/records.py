@@ -2,7 +2,7 @@
 
 Written: OffsetCommitKey 1, OffsetCommitValue 3, GroupMetadataKey 2, GroupMetadataValue 3 (big endian, version first, not flexible). A null value
 deletes the key. Read: all versions up to 4. Offsets have an additional record header `topic.id` (16 bytes): it distinguishes topics that had the same
-name.
+name. The record of a group's removed members is Chronik's own (docs/formats).
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
+from broker.coordinator.groups.stored import RemovedMember, StoredRemoval
 from broker.coordinator.groups.stored import StoredGroup as StoredGroup
 from broker.coordinator.groups.stored import StoredMember as StoredMember
 from broker.coordinator.groups.stored import StoredOffset as StoredOffset
@@ -25,6 +26,8 @@ GROUP_VALUE_VERSION = 3
 NEWEST_VALUE_VERSION: Final = 4
 MANAGED_TYPES = range(3, 24)
 """Kafka's record types of consumer, share and streams groups. The type stands in the place of the key's version."""
+REMOVAL_TYPE: Final = 1000
+"""Far above the record types of Kafka, whose tools skip the types that they do not know."""
 TOPIC_ID_HEADER: Final = "topic.id"
 
 _SHORT: Final = struct.Struct(">h")
@@ -40,6 +43,10 @@ class OffsetKey(NamedTuple):
 
 
 class GroupKey(NamedTuple):
+    group: str
+
+
+class RemovalKey(NamedTuple):
     group: str
 
 
@@ -125,6 +132,17 @@ def group_tombstone(group_id: str) -> Write:
     return Write(_group_key(group_id), None)
 
 
+def removal_record(group_id: str, removal: StoredRemoval | None) -> Write:
+    """Return the record of a group's removed members, or its tombstone."""
+    key = _SHORT.pack(REMOVAL_TYPE) + _string(group_id)
+    if removal is None:
+        return Write(key, None)
+    parts = [_SHORT.pack(0), _SHORT.pack(removal.is_refusing), _INT.pack(len(removal.members))]
+    for member in removal.members:
+        parts += (_string(member.member_id), _string(member.client_id), _INT.pack(member.rejoin_ms))
+    return Write(key, b"".join(parts))
+
+
 def _group_key(group_id: str) -> bytes:
     return _SHORT.pack(GROUP_KEY_VERSION) + _string(group_id)
 
@@ -142,12 +160,14 @@ def _bytes(data: bytes) -> bytes:
     return _INT.pack(len(data)) + data
 
 
-def decode_key(data: bytes) -> OffsetKey | GroupKey | None:
+def decode_key(data: bytes) -> OffsetKey | GroupKey | RemovalKey | None:
     """Return None for keys of other kinds (see `is_managed_key`). Raises RecordFormatError."""
     reader = Reader(data)
     version = reader.int16()
     if version in (0, OFFSET_KEY_VERSION):
         return OffsetKey(reader.text(), reader.text(), reader.int32())
+    if version == REMOVAL_TYPE:
+        return RemovalKey(reader.text())
     return GroupKey(reader.text()) if version == GROUP_KEY_VERSION else None
 
 
@@ -182,6 +202,15 @@ def decode_group(data: bytes) -> StoredGroup:
     timestamp_ms = reader.int64() if version >= 2 else -1
     members = tuple(_decode_member(reader, version) for _ in range(reader.count()))
     return StoredGroup(protocol_type, generation_id, protocol, leader, timestamp_ms, members)
+
+
+def decode_removal(data: bytes) -> StoredRemoval:
+    """Raises RecordFormatError."""
+    reader = Reader(data)
+    _value_version(reader)
+    is_refusing = bool(reader.int16())
+    members = tuple(RemovedMember(reader.text(), reader.text(), reader.int32()) for _ in range(reader.count()))
+    return StoredRemoval(members, is_refusing)
 
 
 def _decode_member(reader: Reader, version: int) -> StoredMember:

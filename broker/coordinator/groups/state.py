@@ -3,6 +3,7 @@
 It checks nothing: the leader validates what it writes. Pure; no clock. State format 1 (msgpack): [1, groups], a group = [group id, group or nil,
 [[topic, [[partition, offset], …]], …], pending], pending = [[producer id, [[topic, partition, offset], …]], …]. Groups and offsets are arrays of the
 fields of StoredGroup and StoredOffset. Format 2 is written while there are managed groups: each has a fifth element, {key: value} of its records.
+Format 3 is written while a group has removed members: they are its sixth element.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import msgspec
 from broker.coordinator.groups.records import (
     GroupKey,
     OffsetKey,
+    RemovalKey,
     StoredGroup,
     StoredMember,
     StoredOffset,
@@ -23,11 +25,13 @@ from broker.coordinator.groups.records import (
     decode_key,
     decode_managed_key,
     decode_offset,
+    decode_removal,
     group_record,
     is_managed_key,
     offset_record,
+    removal_record,
 )
-from broker.coordinator.groups.stored import CapturedGroup
+from broker.coordinator.groups.stored import CapturedGroup, StoredRemoval
 from broker.coordinator.runtime.machine import Applied, Write
 from broker.coordinator.runtime.reader import RecordFormatError
 from broker.memory import text_bytes
@@ -38,7 +42,8 @@ log = logging.getLogger("chronik_cluster")
 
 SKIPPED = Trouble("group_record_skipped", "check the offsets of the groups; the log of that node names the record", expires_ms=3_600_000)
 
-STATE_VERSION = 2
+STATE_VERSION = 3
+_MANAGED_STATE_VERSION = 2
 _CLASSIC_STATE_VERSION = 1
 _RECORD_BYTES = 50
 _OFFSET_BYTES: Final = 60
@@ -65,6 +70,12 @@ def size_of_group(group: StoredGroup | None) -> int:
     return text_bytes(group.protocol_type) + text_bytes(group.protocol) + sum(map(size_of_member, group.members))
 
 
+def _size_of_removal(removal: StoredRemoval | None) -> int:
+    if removal is None:
+        return 0
+    return sum(_RECORD_BYTES + text_bytes(one.member_id) + text_bytes(one.client_id) for one in removal.members)
+
+
 class ManagedRecords(NamedTuple):
     """The live records of a managed group, by key. Only the leader decodes them. `offsets`: as `GroupEntry.group_offset`."""
 
@@ -76,12 +87,14 @@ class GroupEntry:
     """One group. `group`: its last completed rebalance, None if it only commits offsets. `offsets`: by topic and partition. `pending`: offsets of
     open transactions, by producer id. Invariants: no inner dict is empty; `size_bytes` = size of all of them in the captured state."""
 
-    __slots__ = ("encoded", "group", "group_offset", "managed", "offsets", "pending", "size_bytes")
+    __slots__ = ("encoded", "group", "group_offset", "managed", "offsets", "pending", "removal", "removal_offset", "size_bytes")
 
     def __init__(self) -> None:
         self.group: StoredGroup | None = None
         self.group_offset = -1  # of the record of `group`; not captured, so -1 after `restore`
         self.managed: ManagedRecords | None = None
+        self.removal: StoredRemoval | None = None
+        self.removal_offset = -1  # as `group_offset`
         self.offsets: dict[str, dict[int, StoredOffset]] = {}
         self.size_bytes = 0
         self.pending: dict[int, dict[tuple[str, int], StoredOffset]] = {}
@@ -89,7 +102,7 @@ class GroupEntry:
 
     @property
     def vacant(self) -> bool:
-        return self.group is None and self.managed is None and not self.offsets and not self.pending
+        return self.group is None and self.managed is None and self.removal is None and not self.offsets and not self.pending
 
     def offset(self, topic: str, partition: int) -> StoredOffset | None:
         partitions = self.offsets.get(topic)
@@ -112,6 +125,11 @@ class GroupEntry:
     def set_group(self, group: StoredGroup | None) -> None:
         self.size_bytes += size_of_group(group) - size_of_group(self.group)
         self.group = group
+
+    def set_removal(self, removal: StoredRemoval | None, offset: int) -> None:
+        self.size_bytes += _size_of_removal(removal) - _size_of_removal(self.removal)
+        self.removal = removal
+        self.removal_offset = offset
 
     def put_managed(self, key: bytes, value: bytes | None, offset: int) -> None:
         """Store or delete a record of a managed group."""
@@ -177,6 +195,8 @@ class GroupsState:
                 self._replay_offset(key, record)
             elif isinstance(key, GroupKey):
                 self._replay_group(key.group, None if record.value is None else decode_group(record.value), record.offset)
+            elif isinstance(key, RemovalKey):
+                self._replay_removal(key.group, None if record.value is None else decode_removal(record.value), record.offset)
             elif is_managed_key(record.key):
                 self._replay_managed(record.key, record)
         except RecordFormatError as error:
@@ -199,6 +219,8 @@ class GroupsState:
             return
         if entry.group is not None and entry.group_offset < offset:
             yield group_record(group_id, entry.group)
+        if entry.removal is not None and entry.removal_offset < offset:
+            yield removal_record(group_id, entry.removal)
         if entry.managed is not None:
             for key, stored in sorted(entry.managed.values.items()):
                 yield Write(key, stored) if entry.managed.offsets[key] < offset else None
@@ -227,6 +249,11 @@ class GroupsState:
         entry = self._begin(group_id)
         entry.group_offset = offset
         entry.set_group(group)
+        self._end(group_id, entry)
+
+    def _replay_removal(self, group_id: str, removal: StoredRemoval | None, offset: int) -> None:
+        entry = self._begin(group_id)
+        entry.set_removal(removal, offset)
         self._end(group_id, entry)
 
     def _replay_managed(self, key: bytes, record: Applied) -> None:
@@ -276,8 +303,10 @@ class GroupsState:
             if entry.encoded is None:
                 entry.encoded = msgspec.Raw(_encoder.encode(_stored(group_id, entry)))
             parts.append(entry.encoded)
-            if entry.managed is not None:
+            if entry.removal is not None:
                 version = STATE_VERSION
+            elif entry.managed is not None:
+                version = max(version, _MANAGED_STATE_VERSION)
         return _encoder.encode((version, parts))
 
     def restore(self, data: bytes) -> None:
@@ -291,13 +320,14 @@ class GroupsState:
             version, groups = _decoder.decode(data)
         except msgspec.MsgspecError as cause:
             raise DamageError(f"the state of a group coordinator cannot be decoded: {cause}") from cause
-        if version not in (_CLASSIC_STATE_VERSION, STATE_VERSION):
+        if not _CLASSIC_STATE_VERSION <= version <= STATE_VERSION:
             raise DamageError(f"the state of a group coordinator has version {version}; this program supports {STATE_VERSION}, start a newer one")
-        for group_id, group, offsets, pending, managed in groups:
+        for group_id, group, offsets, pending, managed, removal in groups:
             entry = self._begin(group_id)
             for key, stored in (managed or {}).items():
                 entry.put_managed(key, stored, -1)
             entry.set_group(group)
+            entry.set_removal(removal, -1)
             entry.offsets = {topic: dict(partitions) for topic, partitions in offsets}
             entry.size_bytes += sum(map(len, entry.offsets)) + sum(size_of(offset) for _, partitions in offsets for _, offset in partitions)
             for producer_id, written in pending:
@@ -311,4 +341,7 @@ def _stored(group_id: str, entry: GroupEntry) -> tuple[object, ...]:
     offsets = [(topic, list(partitions.items())) for topic, partitions in entry.offsets.items()]
     pending = [(producer_id, [(*where, value) for where, value in written.items()]) for producer_id, written in entry.pending.items()]
     classic = group_id, entry.group, offsets, pending
-    return classic if entry.managed is None else (*classic, entry.managed.values)
+    managed = None if entry.managed is None else entry.managed.values
+    if entry.removal is not None:
+        return (*classic, managed, entry.removal)
+    return classic if managed is None else (*classic, managed)

@@ -40,6 +40,21 @@ class StoredGroup(NamedTuple):
     members: tuple[StoredMember, ...]
 
 
+class RemovedMember(NamedTuple):
+    """A member that a restore has removed. `rejoin_ms`: the time that the member may take to join again."""
+
+    member_id: str
+    client_id: str
+    rejoin_ms: int
+
+
+class StoredRemoval(NamedTuple):
+    """The removed members of a group. `is_refusing`: one of them may be about to commit without a generation."""
+
+    members: tuple[RemovedMember, ...]
+    is_refusing: bool
+
+
 _Offsets = list[tuple[str, list[tuple[int, StoredOffset]]]]
 _Pending = list[tuple[int, list[tuple[str, int, StoredOffset]]]]
 
@@ -50,3 +65,4 @@ class CapturedGroup(NamedTuple):
     offsets: _Offsets
     pending: _Pending
     managed: dict[bytes, bytes] | None = None
+    removal: StoredRemoval | None = None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
@@ -12,6 +13,7 @@ from broker.coordinator.groups.state import GroupsState
 from broker.coordinator.runtime.machine import Outcome
 from broker.coordinator.runtime.size_limit import RECOUNT_MS
 from broker.io.steps import LOOK, TURN
+from broker.metadata.levels import RELEASE_0_9
 from chronik._kafka.errors import ErrorCode, KafkaError
 from chronik._kafka.pause import RETENTION_PAUSE
 from tests.unit.coordinator.support import TOPIC_ID, WALL_MS, Answer, Groups, marker, subscription
@@ -90,6 +92,41 @@ class TestCommit:
         assert groups.fetch().offset == 5
         groups.advance(120_000)
         assert groups.commit_offset(6, client=client) is ErrorCode.NONE
+
+    @pytest.mark.parametrize("notices", ["before", "after"])
+    @pytest.mark.parametrize("pause_ms", [0, 3_600_000])
+    def test_removed_consumer_cannot_commit_as_a_non_member_at_the_next_coordinator(self, groups: Groups, notices: str, pause_ms: int) -> None:
+        groups.image = replace(groups.image, feature_level=RELEASE_0_9)
+        groups.commit_offset(5)
+        (member,) = groups.stable_group(1)
+        client = groups.machine.describe("g").members[0].client_id
+        removed: Answer[object] = Answer()
+        groups.machine.remove_members("g", removed, removed.fail)
+        groups.advance(100)
+        groups.advance(pause_ms)
+        if notices == "before":
+            assert groups.beat(member.generation_id, member.member_id) is ErrorCode.UNKNOWN_MEMBER_ID
+        groups.restart(1)
+        groups.fail_over(1)
+        if notices == "after":
+            assert groups.beat(member.generation_id, member.member_id) is ErrorCode.UNKNOWN_MEMBER_ID
+        assert groups.commit_offset(900, client=client) is ErrorCode.UNKNOWN_MEMBER_ID
+        assert groups.fetch().offset == 5
+        groups.advance(120_000)
+        groups.fail_over(2)
+        assert groups.commit_offset(6, client=client) is ErrorCode.NONE, "a refusal that has ended does not begin again"
+        deleted: Answer[None] = Answer()
+        groups.machine.delete_group("g", deleted, deleted.fail)
+        groups.advance(100)
+        assert not groups.machine.state.entries and groups.machine.state.size_bytes == 0
+
+    def test_removed_members_are_not_stored_before_the_upgrade_is_finalized(self, groups: Groups) -> None:
+        groups.image = replace(groups.image, feature_level=RELEASE_0_9 - 1)
+        groups.stable_group(1)
+        removed: Answer[object] = Answer()
+        groups.machine.remove_members("g", removed, removed.fail)
+        groups.advance(100)
+        assert removed.done and groups.machine.state.entries["g"].removal is None
 
     @pytest.mark.parametrize(("version", "code"), [(8, ErrorCode.ILLEGAL_GENERATION), (9, ErrorCode.GROUP_ID_NOT_FOUND)])
     def test_commit_with_generation_to_unknown_group_is_refused(self, groups: Groups, version: int, code: ErrorCode) -> None:
