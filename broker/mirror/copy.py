@@ -18,8 +18,10 @@ from chronik._kafka.records.copied import DamagedBatchError, UnusableBatchError
 
 log = logging.getLogger("chronik_cluster")
 
-TOMBSTONE_MS_MIN = 600_000
-"""A shorter delete.retention.ms counts as this, because each quarter of it costs an entry."""
+NOTE_MS_MIN = 150_000
+"""The times of a copy are stored in each quarter of delete.retention.ms, but not more often than this, because that costs an entry.
+
+A new leader knows only the stored times. So it may take the copy for further behind than it was, but never for less."""
 GAP_SHOWN_MS = 3_600_000
 TOMBSTONES_MISSED = "the copy was behind for longer than delete.retention.ms, so it may keep deleted keys; delete the topic here to copy it again"
 MARKER_LOST = "the copy rested for longer than delete.retention.ms, and the source may have removed the marker of a transaction that is open here"
@@ -52,6 +54,8 @@ class Copy:
         self._source_id = source_id
         self._wall_time_ms = wall_time_ms
         self._complete_ms = wall_time_ms()
+        self._caught_up_ms = 0  # as `CopyState.complete_ms`, but exact; 0 until it happens under this leader
+        self._copied_ms = 0  # the same for `CopyState.copied_ms`
         self._accepted_offset = 0
         """The source's gaps below this offset were there when the copy began, or are reported."""
 
@@ -145,7 +149,8 @@ class Copy:
         self.source_end = source_end
         if self.writer.end_offset >= source_end:
             self._complete_ms = self._wall_time_ms()
-            if self.partition.config.compacted and self._complete_ms - self.writer.state.complete_ms > self._tombstone_ms() // 4:
+            self._caught_up_ms = self._complete_ms
+            if self.partition.config.compacted and self._complete_ms - self.writer.state.complete_ms > self._note_ms():
                 self.writer.change(replace(self.writer.state, complete_ms=self._complete_ms))
 
     def _follow_start(self, start_offset: int) -> None:
@@ -154,15 +159,17 @@ class Copy:
         if start_offset > self.writer.state.start_offset:
             self.writer.change(replace(self.writer.state, start_offset=start_offset))
 
-    def _tombstone_ms(self) -> int:
-        return max(self.partition.config.delete_retention_ms, TOMBSTONE_MS_MIN)
+    def _note_ms(self) -> int:
+        return max(self.partition.config.delete_retention_ms // 4, NOTE_MS_MIN)
 
     def _note_progress(self) -> None:
         state, now_ms = self.writer.state, self._wall_time_ms()
-        rested_ms = now_ms - max(_unless_future(state.copied_ms, now_ms), _unless_future(state.complete_ms, now_ms))
-        if rested_ms > self._tombstone_ms():
-            state = replace(state, resumed_offset=self.writer.end_offset)
-        if rested_ms > self._tombstone_ms() // 4:
+        noted_ms = _latest(now_ms, state.copied_ms, state.complete_ms)
+        rested_ms = now_ms - _latest(now_ms, noted_ms, self._copied_ms, self._caught_up_ms)
+        self._copied_ms = now_ms
+        if rested_ms > self.partition.config.delete_retention_ms:
+            self.writer.change(replace(state, resumed_offset=self.writer.end_offset, copied_ms=now_ms))
+        elif now_ms - noted_ms > self._note_ms():
             self.writer.change(replace(state, copied_ms=now_ms))
 
     @property
@@ -175,8 +182,8 @@ class Copy:
     def _watch_tombstones(self, complete: bool) -> None:
         """Like any consumer, a copy that is behind for too long can miss a tombstone whose records it has."""
         now_ms = self._wall_time_ms()
-        since_ms = _unless_future(self.writer.state.complete_ms, now_ms)
-        if since_ms and (complete or now_ms - since_ms <= self._tombstone_ms()):
+        since_ms = _latest(now_ms, self.writer.state.complete_ms, self._caught_up_ms)
+        if since_ms and (complete or now_ms - since_ms <= self.partition.config.delete_retention_ms):
             return
         if since_ms and self.writer.end_offset:
             self._warn(TOMBSTONES_MISSED)
@@ -209,6 +216,10 @@ class Copy:
         open_offset = partition.last_stable_offset if opened else None
         newest_ms = partition.max_timestamp
         return PartitionStatus(*self.place, state, end, self.source_end, lag, lag_ms, opened, reason, stored.warning, open_offset, newest_ms)
+
+
+def _latest(now_ms: int, *times_ms: int) -> int:
+    return max(_unless_future(one, now_ms) for one in times_ms)
 
 
 def _unless_future(stored_ms: int, now_ms: int) -> int:

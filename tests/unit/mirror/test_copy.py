@@ -217,6 +217,23 @@ def test_a_removed_abort_marker_stops_the_copy(emptied):
     assert "marker" in replica.partition.copy_state.stopped and replica.partition.high_watermark == 2
 
 
+@pytest.mark.parametrize("rest_ms", [9_000, 11_000])
+@pytest.mark.parametrize("attributes", [0, TRANSACTIONAL_BIT], ids=["tombstone", "marker"])
+def test_a_short_delete_retention_counts_as_it_is(attributes, rest_ms):
+    replica = Mirrored(compacted=True, delete_retention_ms=10_000)
+    replica.take(batch(0, attributes=attributes))
+    entries = len(replica.group.log.all)
+    for _ in range(20):
+        replica.wall_ms += 5_000
+        replica.copy.saw_end(1)
+        replica.settle()
+    assert len(replica.group.log.all) == entries, "an idle copy does not write more often"
+    replica.wall_ms += rest_ms
+    replica.take(batch(5, attributes=attributes))
+    state = replica.partition.copy_state
+    assert bool(state.stopped if attributes else state.warning) == (rest_ms > 10_000)
+
+
 def test_gaps_after_the_marker_do_not_stop_the_copy():
     replica = Mirrored(compacted=True)
     replica.take(batch(0, attributes=TRANSACTIONAL_BIT))
