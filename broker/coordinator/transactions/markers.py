@@ -5,6 +5,9 @@ node is in flight. The receiver appends the markers and responds when they are c
 
 A transaction names its partitions by topic name. Deleted topics that can be restored may share that name, so each of them gets the marker too: a
 transaction that stayed open there would be ended by the producer's next marker. A marker without a transaction has no effect.
+
+A replaced partition refuses the marker of a sender that has not heard of the restore. The restored topic may have a copy of the transaction, and
+that sender would leave it open there.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from broker.metadata.image import MetadataImage, TopicImage
 from broker.metadata.leaders import LeaderTable
 from broker.metadata.restores import running_restores
 from broker.partition.api import AppendResult
+from broker.partition.config import TopicConfig
 from broker.settings.broker import KEEP_DELETED
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.control import Marker
@@ -79,21 +83,24 @@ class MarkerJob:
         self.served: set[GroupId] = set()
         self.checked: set[str] = set()
 
-    def item(self, group: GroupId, leader_epoch: int) -> MarkerItem:
+    def item(self, target: _Target, leader_epoch: int) -> MarkerItem:
         decided = self.transaction
         commit = decided.state is TransactionState.PREPARE_COMMIT
-        return MarkerItem(group, leader_epoch, decided.producer_id, decided.epoch, self.coordinator_epoch, commit, decided.updated_ms)
+        return MarkerItem(
+            target.group, leader_epoch, decided.producer_id, decided.epoch, self.coordinator_epoch, commit, decided.updated_ms, target.is_open
+        )
 
 
 _Delivery = tuple[MarkerJob, TopicPartition]
 
 
 class _Target(NamedTuple):
-    """A group that gets a marker. One that is not `required` gets a single attempt."""
+    """A group that gets a marker. One that is not `required` gets a single attempt. `is_open`: its topic is neither deleted nor replaced."""
 
     group: GroupId
     required: bool = True
     deleted: bool = False
+    is_open: bool = False
 
 
 class MarkerSender:
@@ -145,7 +152,7 @@ class MarkerSender:
         job, (topic, partition) = delivery
         image = self._parts.image()
         present = image.partition(topic, partition)
-        found = [] if present is None else [_Target(present.group_id)]
+        found = [] if present is None else [_Target(present.group_id, is_open=not image.topics[topic].replaced)]
         for one in image.trash.values():
             if one.topic.name == topic and 0 <= partition < len(one.topic.partitions):
                 was_open = job.transaction.started_ms <= one.deleted_ms + CLOCK_SKEW_MS
@@ -214,7 +221,7 @@ class MarkerSender:
                 moved.append(delivery)
                 continue
             taken.append((delivery, targets[0]))
-            items.append(job.item(targets[0].group, term))
+            items.append(job.item(targets[0], term))
         if not queue:
             del self._queues[node]
         for delivery in moved:
@@ -311,6 +318,9 @@ class MarkerPartition(Protocol):
     @property
     def leader_epoch(self) -> int: ...
 
+    @property
+    def config(self) -> TopicConfig: ...
+
     def append_marker(self, marker: Marker, done: Callable[[AppendResult], None]) -> None: ...
 
 
@@ -356,7 +366,7 @@ class MarkerReceiver:
 
         for place, item in enumerate(request.markers):
             partition = self._find(GroupId(item.group))
-            if partition is None or partition.leader_epoch != item.leader_epoch:
+            if partition is None or partition.leader_epoch != item.leader_epoch or (item.takes_for_open and partition.config.replaced):
                 settled(place, AppendResult(ErrorCode.NOT_LEADER_OR_FOLLOWER))
                 continue
             marker = Marker(item.producer_id, item.producer_epoch, item.coordinator_epoch, item.commit, item.decided_ms)

@@ -22,7 +22,10 @@ directly."""
 
 
 class MarkerItem(msgspec.Struct, frozen=True, array_like=True):
-    """`leader_epoch`: the term that the request is meant for. It is refused in any other term. Nodes before 0.6.0 ignore `decided_ms`."""
+    """`leader_epoch`: the term that the request is meant for. It is refused in any other term. Nodes before 0.6.0 ignore `decided_ms`.
+
+    `takes_for_open`: the sender knows of no restore that has replaced the topic. Nodes before 0.9.0 ignore it.
+    """
 
     group: bytes
     leader_epoch: int
@@ -31,6 +34,7 @@ class MarkerItem(msgspec.Struct, frozen=True, array_like=True):
     coordinator_epoch: int
     commit: bool
     decided_ms: int = -1
+    takes_for_open: bool = False
 
 
 class MarkerRequest(msgspec.Struct, frozen=True, array_like=True):

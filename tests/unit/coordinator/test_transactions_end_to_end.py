@@ -428,6 +428,31 @@ def test_a_transaction_ends_in_a_replaced_topic_whose_leader_has_heard_of_the_re
     assert world.visible(0) == ["a/0" if commit else "b/0"]
 
 
+def replace_topic(world: World, renamed_ms: int) -> None:
+    """Let a restore that has ended replace the topic by one of a single partition, whose log is that of account 1."""
+    old = world.image.topics[DATA]
+    kept = replace(old, name="kept", replaced=True, former_names={DATA: renamed_ms})
+    restored = replace(old, topic_id=b"r" * 16, partitions=old.partitions[1:])
+    world.image = replace(world.image, topics={**world.image.topics, DATA: restored, "kept": kept})
+
+
+@pytest.mark.parametrize("commit", [True, False])
+def test_a_transaction_ends_in_the_restored_topic_although_its_coordinator_hears_of_the_restore_late(commit: bool) -> None:
+    world = World(5, bumps=True, loss=0)
+    client = Client(world)
+    client.init()
+    client.produce(0, "a/0")
+    for replica in world.replicated[DATA, 0].replicas.values():
+        replica.configure(replace(replica.config, replaced=True))
+    client.end(commit)
+    world.clock.advance(5_000)
+    replace_topic(world, world.clock.now_ms())
+    world.clock.advance(5_000)
+    assert state_of(world) in (TransactionState.COMPLETE_COMMIT, TransactionState.COMPLETE_ABORT)
+    replaced, restored = (world.replicated[DATA, number].replicas[1] for number in (0, 1))
+    assert (replaced.last_stable_offset, restored.high_watermark) == (2, 1), "both have the marker"
+
+
 def test_a_transaction_ends_when_its_topic_is_created_again_with_fewer_partitions() -> None:
     world = World(5, bumps=True, loss=0)
     client = Client(world)
