@@ -49,7 +49,7 @@ class PinReader:
             for group, (start, spans) in starts.items():
                 trees[group] = spans
                 offsets[group] = min(start, offsets.get(group, start))
-        return Pinned(offsets, self.backs_up, frozenset(one.history for one in backups), trees)
+        return Pinned(offsets, self.backs_up, frozenset(one.history for one in backups), trees, backups[-1].number)
 
     def _have_expired(self, backups: Sequence[Backup]) -> bool:
         ages = self._ages()

@@ -19,13 +19,25 @@ from raft.api import Clock
 class Pinned(NamedTuple):
     """`offsets`: the first pinned one of each partition, by its group id. `growing`: further backups are made. `histories`: of the backups.
 
-    `trees`: the spans of each partition in the oldest backup that pins it.
+    `trees`: the spans of each partition in the oldest backup that pins it. `newest`: the number of the newest backup, or 0.
     """
 
     offsets: Mapping[bytes, int]
     growing: bool = True
     histories: frozenset[int] = frozenset()
     trees: Mapping[bytes, Sequence[Span]] = {}
+    newest: int = 0
+
+    def topics(self) -> set[bytes]:
+        """Return the ids of the topics that have pinned objects."""
+        return {group[:16] for group in self.offsets}
+
+    def is_final_since(self, earlier: Pinned) -> bool:
+        """Whether no backup can still appear that was being published when `earlier` was read.
+
+        Such a backup has the next number, and each number is published once.
+        """
+        return not self.growing or self.newest > earlier.newest
 
 
 ReadPins = Callable[[Readable], Pinned]
@@ -75,10 +87,9 @@ class Pins:
         pinned = await self._load()
         return min(pinned.trees.get(group, () if pinned.growing else own), own, key=generation_of)
 
-    async def topics(self) -> set[bytes]:
-        """The ids of the topics that have pinned objects, read anew: a later backup may have added one. Raises BucketError."""
-        pinned = await self._load(fresh=True)
-        return {group[:16] for group in pinned.offsets}
+    async def current(self) -> Pinned:
+        """Read the pins anew: a later backup may have added a topic. Raises BucketError."""
+        return await self._load(fresh=True)
 
     async def spares_orphans(self) -> bool:
         """Whether a backup from before a takeover is kept. It may point to other objects for the same offsets. Raises BucketError."""

@@ -19,7 +19,7 @@ from broker.partition.config import TopicConfig
 from broker.partition.partition import Partition
 from broker.remote.bucket import BucketError, MissingObject, RefusedDeletion, is_directory
 from broker.remote.ownership import NotOwner
-from broker.remote.pins import Pins
+from broker.remote.pins import NOTHING, Pinned, Pins
 from broker.remote.requests import FAILING
 from broker.remote.spans import generation_of
 from broker.remote.store import Store
@@ -115,7 +115,7 @@ class Tiering:
         self.elsewhere = Elsewhere(store, cache, context.clock, context.tasks)
         self._image: MetadataImage | None = None
         self._topics: set[bytes] = set()  # those of `_image` that may have objects
-        self._gone_ms: dict[str, int] = {}
+        self._gone: dict[str, tuple[int, Pinned]] = {}  # by folder: when its topic was first found deleted, and the pins then
         self._topic_sweep_ms: int | None = None
         self._first_sweep_ms: int | None = None  # without tiered topics; it counts from this node's first term as the controller
         self._topic_sweep = OneAtATime(context.tasks.spawn)
@@ -397,16 +397,18 @@ class Tiering:
             folders = await self.store.read(lambda bucket: bucket.folders(root))
             image = context.image()
             known = {topic_id.hex() for topic_id in (*image.topics_by_id, *image.trash)}
-            if not known.issuperset(folders):
-                known |= {topic_id.hex() for topic_id in await context.pins.topics()}
+            pinned = NOTHING if known.issuperset(folders) else await context.pins.current()
+            known |= {topic_id.hex() for topic_id in pinned.topics()}
             gone = [name for name in folders if name not in known and re.fullmatch("[0-9a-f]{32}", name)] if context.controls() else []
-            self._gone_ms = {name: self._gone_ms.get(name, now_ms) for name in gone}
+            self._gone = {name: self._gone.get(name, (now_ms, pinned)) for name in gone}
             due = []
-            for name, since_ms in self._gone_ms.items():
-                if now_ms >= since_ms + context.pins.grace_ms:
-                    due.append(f"{root}/{name}")
-                else:
+            for name, (since_ms, pinned_then) in self._gone.items():
+                if now_ms < since_ms + context.pins.grace_ms:
                     self._topic_sweep_ms = min(self._topic_sweep_ms or 0, since_ms + context.pins.grace_ms)
+                elif pinned.is_final_since(pinned_then):
+                    due.append(f"{root}/{name}")
+                else:  # a backup that is still being published may point to the objects
+                    self._topic_sweep_ms = min(self._topic_sweep_ms or 0, now_ms + self.store.limits.pins_fresh_ms)
             await self._delete_topics(due)
             context.troubles.clear(FAILING)
         except BucketError as error:

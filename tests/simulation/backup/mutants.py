@@ -7,7 +7,7 @@ from broker.coordinator.transactions.gate import CommitGate
 from broker.node.parts import prefix
 from broker.partition.transactions import AbortedIndex
 from broker.remote.ownership import Ownership
-from broker.remote.pins import Pins
+from broker.remote.pins import Pinned, Pins
 from broker.remote.store import Store
 from broker.tiering import leader, objects, service
 from broker.tiering.leader import TierLeader
@@ -77,7 +77,7 @@ async def _no_pinned_offset(_self, _group, offset):
     return offset
 
 
-async def _no_pinned_topics(_self):
+def _no_pinned_topics(_self):
     return set()
 
 
@@ -102,7 +102,9 @@ BACKUP_MUTANTS = {
     ),
     "backup: objects of earlier backups are collected": _mutant("commits", "NotRestored", (collecting, "_unused", _all_older_objects)),
     "backup: pinned records are deleted": _mutant("stall", "NotRestored", (Pins, "deletable_below", _no_pinned_offset)),
-    "backup: a pinned topic is deleted": _mutant("stall", "NotRestored", (Pins, "topics", _no_pinned_topics)),
+    "backup: a pinned topic is deleted": _mutant(
+        "stall", "NotRestored", (Pinned, "topics", _no_pinned_topics), (Pinned, "is_final_since", lambda *_: True)
+    ),
     "backup: an unknown token is accepted": _mutant("older_disks", "TwoOwners", (prefix.MetaClaims, "successor", _successor_by_force)),
     "backup: the owner record is written only once": _mutant("older_disks", "TwoOwners", (Ownership, "_renew", _renew_once)),
     "backup: two histories are joined": _mutant(

@@ -21,6 +21,7 @@ from broker.metadata.records import PrefixClaimed
 from broker.partition.partition import TopicConfig
 from broker.remote.bucket import BucketError
 from broker.remote.limits import DEFAULT_LIMITS, BackupLimits, RemoteLimits
+from broker.remote.pins import NOTHING
 from broker.remote.spans import Span
 from tests.support.backups import DAY_MS, World
 from tests.support.buckets import MemoryBucket
@@ -360,7 +361,7 @@ def test_the_pins_of_a_cluster_without_backups_end_with_the_longest_backup_keep(
     clock.now_ms += 999
     assert reader.read(pinning.bucket).offsets == {A: 10, B: 5}
     clock.now_ms += 1
-    assert reader.read(pinning.bucket) == ({}, False, frozenset(), {})
+    assert reader.read(pinning.bucket) == NOTHING
 
 
 def test_a_check_samples_the_checksums_in_turn(world):

@@ -127,7 +127,7 @@ async def test_an_upload_is_repeated_only_on_request_and_counts_once():
 
 async def test_nothing_is_pinned_without_backups():
     pins = Pins(SimpleNamespace(), Clock())
-    assert (await pins.deletable_below(b"group", 7), await pins.topics(), pins.logs_pinned) == (7, set(), False)
+    assert (await pins.deletable_below(b"group", 7), (await pins.current()).topics(), pins.logs_pinned) == (7, set(), False)
 
 
 async def test_a_prefix_that_seems_to_have_no_backups_is_asked_again():
@@ -142,7 +142,7 @@ async def test_pinned_offsets_limit_deletions_and_are_read_again_later():
     pins = Pins(store_of(MemoryBucket()), clock, lambda _: Pinned(dict(pinned)))
     assert [await pins.deletable_below(group, offset) for offset in (3, 9)] == [3, 5]
     assert await pins.deletable_below(b"in no backup yet", 9) == 0
-    assert await pins.topics() == {b"t" * 16}
+    assert (await pins.current()).topics() == {b"t" * 16}
     pinned[group] = 8
     assert await pins.deletable_below(group, 9) == 5
     clock.time_ms += DEFAULT_LIMITS.pins_fresh_ms
@@ -152,9 +152,9 @@ async def test_pinned_offsets_limit_deletions_and_are_read_again_later():
 async def test_a_topic_is_pinned_as_soon_as_its_first_backup_is_published():
     pinned = {b"t" * 16 + bytes(4): 0}
     pins = Pins(store_of(MemoryBucket()), Clock(), lambda _: Pinned(dict(pinned)))
-    assert await pins.topics() == {b"t" * 16}
+    assert (await pins.current()).topics() == {b"t" * 16}
     pinned[b"u" * 16 + bytes(4)] = 0
-    assert await pins.topics() == {b"t" * 16, b"u" * 16}
+    assert (await pins.current()).topics() == {b"t" * 16, b"u" * 16}
 
 
 def test_the_pin_on_the_logs_ends_by_itself():
