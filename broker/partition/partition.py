@@ -106,7 +106,7 @@ class Partition:
         self._marks = Watermarks()
         self._producers = ProducerTable()
         self._resends = context.resends if context.resends is not None else Resends()
-        self._gate = TransactionGate(self._producers, context.verify, topic, index)
+        self._gate = TransactionGate(self._producers, context.verify, topic, topic_id, index)
         self._commands = CommandQueue()
         self._command_went_last = False
         self._preparer = Preparer(context, f"{topic}-{index}")

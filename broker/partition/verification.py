@@ -22,7 +22,10 @@ MAX_VERIFICATIONS = 10_000
 
 
 class TransactionQuestion(NamedTuple):
-    """Does the partition belong to the producer's ongoing transaction? `add`: add it if not (Produce v12, TxnOffsetCommit v5)."""
+    """Does the partition belong to the producer's ongoing transaction? `add`: add it if not (Produce v12, TxnOffsetCommit v5).
+
+    `topic_id` tells the topic from deleted and replaced ones of the same name. It is empty until the upgrade to 0.9 is finalized.
+    """
 
     transactional_id: str
     producer_id: int
@@ -30,6 +33,7 @@ class TransactionQuestion(NamedTuple):
     topic: str
     partition: int
     add: bool
+    topic_id: bytes = b""
 
 
 Verify = Callable[[TransactionQuestion, Callable[[ErrorCode, str], None]], None]
@@ -56,12 +60,13 @@ class Verification:
 class TransactionGate:
     """Invariant: at most one verification per producer. Every waiting request is answered exactly once."""
 
-    __slots__ = ("_index", "_known", "_producers", "_topic", "_verify")
+    __slots__ = ("_index", "_known", "_producers", "_topic", "_topic_id", "_verify")
 
-    def __init__(self, producers: ProducerTable, verify: Verify | None, topic: str, index: int) -> None:
+    def __init__(self, producers: ProducerTable, verify: Verify | None, topic: str, topic_id: bytes, index: int) -> None:
         self._producers = producers
         self._verify = verify
         self._topic = topic
+        self._topic_id = topic_id
         self._index = index
         self._known: dict[int, Verification] = {}
 
@@ -93,7 +98,7 @@ class TransactionGate:
                 verification.waiting.append(then)
             while len(self._known) > MAX_VERIFICATIONS:
                 self._drop(next(iter(self._known)))
-            question = TransactionQuestion(transactional_id, producer_id, epoch, self._topic, self._index, add)
+            question = TransactionQuestion(transactional_id, producer_id, epoch, self._topic, self._index, add, self._topic_id)
             self._verify(question, partial(self._answered, verification))
 
     def _answered(self, verification: Verification, error: ErrorCode, message: str) -> None:

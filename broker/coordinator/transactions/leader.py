@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from broker.coordinator.transactions.crowding import CROWDED_SHARE, IDLE_MS_MIN, making_room
 from broker.coordinator.transactions.machine import TransactionMachine
-from broker.coordinator.transactions.markers import MarkerJob, MarkerSender
-from broker.coordinator.transactions.state import DECIDED, IDLE, Producer, Transaction, TransactionState
+from broker.coordinator.transactions.markers import MarkerJob, MarkerSender, Written
+from broker.coordinator.transactions.state import DECIDED, IDLE, Producer, TopicPartition, Transaction, TransactionState
 from broker.io.ages import Ages
 from broker.io.clock_history import TOLERANCE_MS
 from chronik._kafka.errors import ErrorCode, KafkaError
@@ -45,7 +45,7 @@ class Leader:
     """One per replica of `__transaction_state`. Invariant: while this replica leads, `_open` has all transactions in ONGOING, `_jobs` those in
     DECIDED."""
 
-    __slots__ = ("_clock", "_idle_waiters", "_jobs", "_open", "_sender", "_wall_time_ms", "machine")
+    __slots__ = ("_clock", "_idle_waiters", "_jobs", "_open", "_sender", "_wall_time_ms", "_written", "machine")
 
     def __init__(self, clock: Clock, wall_time_ms: Callable[[], int], sender: Callable[[], MarkerSender]) -> None:
         self._clock = clock
@@ -53,6 +53,7 @@ class Leader:
         self._sender = sender
         self._open: dict[str, _Open] = {}
         self._jobs: dict[str, MarkerJob] = {}
+        self._written: dict[str, Written] = {}  # of the transactions that have no job yet
         self._idle_waiters: dict[str, list[Callable[[], None]]] = {}
         self.machine = TransactionMachine(self._changed, self._lead, self._clear)
 
@@ -60,6 +61,8 @@ class Leader:
         """Take over the open transactions of earlier leaders."""
         self._clear()
         for transaction in self.machine.transactions.values():
+            if transaction.state not in IDLE:
+                self._written[transaction.transactional_id] = Written(is_inherited=True)
             if transaction.state is TransactionState.ONGOING and transaction.started_ms >= 0:
                 producer = (transaction.producer_id, transaction.epoch)
                 deadline_ms = self._clock.now_ms() + transaction.timeout_ms
@@ -68,6 +71,7 @@ class Leader:
     def _clear(self) -> None:
         """Reset at the start and the end of leadership."""
         self._open.clear()
+        self._written.clear()
         for job in self._jobs.values():
             job.cancelled = True
         self._jobs.clear()
@@ -84,11 +88,16 @@ class Leader:
             deadline_ms = self._clock.now_ms() + transaction.timeout_ms
             self._open[name] = _Open((transaction.producer_id, transaction.epoch), deadline_ms)
         if state in DECIDED and name not in self._jobs:
-            job = self._jobs[name] = MarkerJob(transaction, self.machine.term, partial(self._markers_committed, transaction))
+            written = self._written.pop(name, None) or Written()
+            job = self._jobs[name] = MarkerJob(transaction, written, self.machine.term, partial(self._markers_committed, transaction))
             self._sender().begin(job)
         elif state in IDLE:
             self._jobs.pop(name, None)
             _call_all(self._idle_waiters.pop(name, []))
+
+    def note_verified(self, transactional_id: str, partition: TopicPartition, topic_id: bytes) -> None:
+        """Remember which topic of this name may get records of the transaction."""
+        self._written.setdefault(transactional_id, Written()).topic_ids.setdefault(partition, set()).add(topic_id)
 
     def _markers_committed(self, transaction: Transaction) -> None:
         """Run the waiting requests first, because the completion can share the entry of one of them."""

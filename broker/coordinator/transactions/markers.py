@@ -5,6 +5,7 @@ node is in flight. The receiver appends the markers and responds when they are c
 
 A transaction names its partitions by topic name. Deleted topics that can be restored may share that name, so each of them gets the marker too: a
 transaction that stayed open there would be ended by the producer's next marker. A marker without a transaction has no effect.
+Such a topic must get the marker if its leader has had a write verified, however late that leader heard of the deletion (`Written`).
 
 A replaced partition refuses the marker of a sender that has not heard of the restore. The restored topic may have a copy of the transaction, and
 that sender would leave it open there.
@@ -40,7 +41,7 @@ from broker.settings.broker import KEEP_DELETED
 from chronik._kafka.errors import ErrorCode
 from chronik._kafka.records.control import Marker
 from raft.api import Clock
-from wal.entry import GroupId
+from wal.entry import GroupId, group_id
 from wal.troubles import Trouble, Troubles
 
 log = logging.getLogger("chronik_cluster")
@@ -50,7 +51,7 @@ BACKOFF_MS_MIN, BACKOFF_MS_MAX = 20, 1_000
 ANSWER_MS_MAX = 500
 """Time limit of a response. Markers that are not committed by then are requested again, so that a slow partition does not delay the others."""
 CLOCK_SKEW_MS = 5_000
-"""A transaction that began this long after a topic was deleted does not wait for that topic's partitions if they are unavailable."""
+"""For writes that were verified without a topic id, or not at all: a transaction that began later than this after a deletion has none there."""
 STUCK = Trouble("transaction_stuck", "start the nodes of that partition, or free their disks", after_ms=30_000, expires_ms=10_000)
 
 
@@ -66,22 +67,45 @@ class SenderParts(NamedTuple):
     troubles: Troubles | None = None
 
 
+class Written:
+    """The topics in which a transaction may have records: for each partition, the ids of those that had a write verified.
+
+    They are not stored. So a transaction that `is_inherited` from an earlier coordinator may have records in any topic of the name.
+    """
+
+    __slots__ = ("is_inherited", "topic_ids")
+
+    def __init__(self, is_inherited: bool = False) -> None:
+        self.is_inherited = is_inherited
+        self.topic_ids: dict[TopicPartition, set[bytes]] = {}
+
+
 class MarkerJob:
     """All markers of one decision. `remaining`: partitions that have not confirmed theirs. `done` is called when none remains, unless `cancelled`.
 
-    `served`: groups that need nothing more. `checked`: topics that the controller was asked about. `warned`: about a deleted topic.
+    `served`: groups that need nothing more. `checked`: topics that the controller was asked about. `warned`: about a deleted or replaced topic.
     """
 
-    __slots__ = ("cancelled", "checked", "coordinator_epoch", "done", "remaining", "served", "transaction", "warned")
+    __slots__ = ("cancelled", "checked", "coordinator_epoch", "done", "remaining", "served", "transaction", "warned", "written")
 
-    def __init__(self, transaction: Transaction, coordinator_epoch: int, done: Callable[[], None]) -> None:
+    def __init__(self, transaction: Transaction, written: Written, coordinator_epoch: int, done: Callable[[], None]) -> None:
         self.transaction = transaction
+        self.written = written
         self.coordinator_epoch = coordinator_epoch
         self.remaining = set(transaction.partitions)
         self.done = done
         self.cancelled = self.warned = False
         self.served: set[GroupId] = set()
         self.checked: set[str] = set()
+
+    def may_have_written(self, partition: TopicPartition, topic_id: bytes, until_ms: int) -> bool:
+        """Whether the transaction may have records in a topic that had the partition's name until this wall-clock time."""
+        was_verified = topic_id in self.written.topic_ids.get(partition, ())
+        return was_verified or self.written.is_inherited or self.transaction.started_ms <= until_ms + CLOCK_SKEW_MS
+
+    def has_served_verified(self, partition: TopicPartition) -> bool:
+        """Whether each topic that had a write to this partition verified has its marker."""
+        return all(group_id(topic_id, partition[1]) in self.served for topic_id in self.written.topic_ids.get(partition, ()))
 
     def item(self, target: _Target, leader_epoch: int) -> MarkerItem:
         decided = self.transaction
@@ -155,11 +179,11 @@ class MarkerSender:
         found = [] if present is None else [_Target(present.group_id, is_open=not image.topics[topic].replaced)]
         for one in image.trash.values():
             if one.topic.name == topic and 0 <= partition < len(one.topic.partitions):
-                was_open = job.transaction.started_ms <= one.deleted_ms + CLOCK_SKEW_MS
+                was_open = job.may_have_written((topic, partition), one.topic.topic_id, one.deleted_ms)
                 found.append(_Target(one.topic.partitions[partition].group_id, was_open, deleted=True))
         for renamed in self._renamed_topics(image):
             until_ms = renamed.former_names.get(topic)
-            was_open = until_ms is not None and job.transaction.started_ms <= until_ms + CLOCK_SKEW_MS
+            was_open = until_ms is not None and job.may_have_written((topic, partition), renamed.topic_id, until_ms)
             is_being_replaced = until_ms is not None and renamed.topic_id in self._being_replaced
             if (was_open or is_being_replaced) and renamed.name != topic and 0 <= partition < len(renamed.partitions):
                 found.insert(0 if renamed.being_copied else len(found), _Target(renamed.partitions[partition].group_id))
@@ -180,7 +204,8 @@ class MarkerSender:
             return
         targets = self._targets(delivery)
         if not targets:
-            if topic in job.checked or self._parts.image().partition(topic, partition) is not None:
+            is_known = self._parts.image().partition(topic, partition) is not None and job.has_served_verified((topic, partition))
+            if is_known or topic in job.checked:
                 job.remaining.discard((topic, partition))
                 self._maybe_done(job)
             else:
@@ -192,6 +217,10 @@ class MarkerSender:
                 job.warned = True
                 text = "%.200s: the transaction waits for a leader of the deleted partition %s-%d; start its nodes, or lower %s to delete its data"
                 log.warning(text, job.transaction.transactional_id, topic, partition, KEEP_DELETED)
+            elif not targets[0].is_open and not job.warned:
+                job.warned = True
+                text = "%.200s: the transaction waits for a leader of %s-%d from before its restore; start its nodes, or delete the replaced topic"
+                log.warning(text, job.transaction.transactional_id, topic, partition)
             self._retry_later(delivery)
             return
         self._queues.setdefault(node, deque()).append(delivery)

@@ -80,7 +80,7 @@ class TransactionService:
         self.coordinators: Coordinators[TransactionMachine] = Coordinators(
             TRANSACTIONS_TOPIC, self._make, self._attach, parts.sender.image, self._clock, parts.wall_time_ms
         )
-        self.verifier = Verifier(self._clock, self.coordinator_of, parts.sender.send, self._verifies_producer)
+        self.verifier = Verifier(self._clock, self.coordinator_of, parts.sender.send, self._verifies_producer, parts.sender.image)
 
     def observe(self, partition: int) -> Shard:
         """Return the observer of a replica that is being opened."""
@@ -334,11 +334,17 @@ class TransactionService:
         settled(-1, ErrorCode.NONE)
 
     def _question(self, question: TransactionQuestion, done: Callable[[ErrorCode], None]) -> None:
-        name, producer_id, epoch, topic, partition, add = question
+        name, producer_id, epoch, topic, partition, add, topic_id = question
         producer, where = (producer_id, epoch), (topic, partition)
         now_ms = self._parts.wall_time_ms()
 
         def run(machine: TransactionMachine, _: int) -> Outcome[Answer]:
+            outcome = judge(machine)
+            if topic_id and not outcome.response.error:
+                self._leader_of(machine).note_verified(name, where, topic_id)
+            return outcome
+
+        def judge(machine: TransactionMachine) -> Outcome[Answer]:
             if add:
                 return machine.add_partitions(name, producer, (where,), VERSION_EPOCH_BUMP, now_ms)
             return Outcome(Answer(machine.verify(name, producer, where, now_ms)))

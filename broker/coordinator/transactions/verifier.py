@@ -13,6 +13,8 @@ from typing import NamedTuple
 
 from broker.coordinator.transactions.survivors import MUST_ABORT, MUST_ABORT_TEXT
 from broker.coordinator.transactions.wire import METHOD_VERIFY, Send, decode_errors, encode_questions
+from broker.metadata.image import MetadataImage
+from broker.metadata.levels import RELEASE_0_9, is_finalized
 from broker.partition.verification import TransactionQuestion
 from chronik._kafka.errors import ErrorCode
 from raft.api import Clock
@@ -48,15 +50,23 @@ class _PendingQuestion(NamedTuple):
 class Verifier:
     """One per node. `coordinator_of(transactional id)` returns a broker id, -1 if unknown."""
 
-    __slots__ = ("_asked", "_clock", "_coordinator_of", "_enabled", "_later", "_scheduled", "_send", "_timer")
+    __slots__ = ("_asked", "_clock", "_coordinator_of", "_enabled", "_image", "_later", "_scheduled", "_send", "_timer")
 
-    def __init__(self, clock: Clock, coordinator_of: Callable[[str], int], send: Send, enabled: Callable[[int], bool]) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        coordinator_of: Callable[[str], int],
+        send: Send,
+        enabled: Callable[[int], bool],
+        image: Callable[[], MetadataImage] = MetadataImage,
+    ) -> None:
         """`enabled(producer id)`: whether the producer's writes are verified. If not, only partitions that must be added are sent to the
         coordinator."""
         self._clock = clock
         self._coordinator_of = coordinator_of
         self._send = send
         self._enabled = enabled
+        self._image = image
         self._asked: list[_PendingQuestion] = []
         self._later: list[_PendingQuestion] = []
         self._scheduled = False
@@ -88,7 +98,8 @@ class Verifier:
                 if node < 0:
                     self._answered(part, None)
                 else:
-                    self._send(node, METHOD_VERIFY, encode_questions([one.question for one in part]), partial(self._answered, part))
+                    payload = encode_questions([one.question for one in part], is_finalized(self._image(), RELEASE_0_9))
+                    self._send(node, METHOD_VERIFY, payload, partial(self._answered, part))
 
     def _answered(self, batch: list[_PendingQuestion], payload: bytes | None) -> None:
         errors = decode_errors(payload, len(batch))

@@ -61,8 +61,9 @@ def decode_markers(payload: bytes) -> MarkerRequest:
     return _marker_decoder.decode(payload)
 
 
-def encode_questions(questions: list[TransactionQuestion]) -> bytes:
-    return _encode(questions)
+def encode_questions(questions: list[TransactionQuestion], with_topic_ids: bool) -> bytes:
+    """Nodes before 0.9.0 cannot decode a question with a topic id."""
+    return _encode(questions if with_topic_ids else [one[:-1] for one in questions])
 
 
 def decode_questions(payload: bytes) -> list[TransactionQuestion]:

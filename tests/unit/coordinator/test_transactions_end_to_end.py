@@ -20,6 +20,7 @@ from broker.coordinator.transactions.state import EPOCH_MAX, Transaction, Transa
 from broker.io.ages import UNKNOWN, Ages
 from broker.io.steps import CHANGE
 from broker.metadata.image import MetadataImage, TaskImage, TrashedTopic
+from broker.metadata.levels import RELEASE_0_9
 from broker.metadata.records import Restoration
 from broker.metadata.tasks import RESTORE
 from broker.partition.verification import TransactionGate
@@ -29,6 +30,7 @@ from chronik._kafka.records.builder import build_batch
 from chronik._kafka.records.reader import Record
 from tests.support.examples import examples
 from tests.unit.coordinator.transaction_world import DATA, IDS, PLACES, TX, Client, World
+from wal.entry import group_id
 
 SEEDS = 40
 
@@ -451,6 +453,52 @@ def test_a_transaction_ends_in_the_restored_topic_although_its_coordinator_hears
     assert state_of(world) in (TransactionState.COMPLETE_COMMIT, TransactionState.COMPLETE_ABORT)
     replaced, restored = (world.replicated[DATA, number].replicas[1] for number in (0, 1))
     assert (replaced.last_stable_offset, restored.high_watermark) == (2, 1), "both have the marker"
+
+
+@pytest.mark.parametrize("commit", [True, False])
+@pytest.mark.parametrize("moves", [False, True], ids=["same_coordinator", "next_coordinator"])
+@pytest.mark.parametrize("lose_name", [create_again, replace_topic])
+def test_a_transaction_ends_in_a_former_topic_however_late_its_leader_hears(
+    lose_name: Callable[[World, int], None], moves: bool, commit: bool
+) -> None:
+    world = World(5, bumps=True, loss=0)
+    image = world.image = replace(world.image, feature_level=RELEASE_0_9)
+    client = Client(world)
+    client.init()
+    lost_ms = world.clock.now_ms()
+    world.clock.advance(60_000)
+    client.produce(0, "a/0")
+    if moves:
+        coordinator = world.replicated[TRANSACTIONS_TOPIC, 0]
+        coordinator.elect(coordinator.leader % 3 + 1, True)
+    lose_name(world, lost_ms)
+    former = world.replicated[DATA, 0]
+    leader, former.leader = former.leader, 0
+    client.end(commit)
+    world.clock.advance(5_000)
+    former.leader = leader
+    world.clock.advance(5_000)
+    world.image = image  # the topic comes back
+    client.produce(0, "b/0")
+    client.end(not commit)
+    world.clock.advance(5_000)
+    world.check()
+    assert world.visible(0) == ["a/0" if commit else "b/0"]
+
+
+def test_a_transaction_does_not_wait_for_a_replaced_topic_to_which_it_has_not_written() -> None:
+    world = World(5, bumps=True, loss=0)
+    old = world.image.topics[DATA]
+    lost = (replace(old.partitions[0], group_id=group_id(b"k" * 16, 0)),)
+    kept = replace(old, name="kept", topic_id=b"k" * 16, partitions=lost, replaced=True, former_names={DATA: world.clock.now_ms()})
+    world.image = replace(world.image, topics={**world.image.topics, "kept": kept}, feature_level=RELEASE_0_9)
+    world.clock.advance(60_000)
+    client = Client(world)
+    client.init()
+    client.produce(0, "a/0")
+    client.end(commit=True)
+    world.clock.advance(5_000)
+    assert state_of(world) is TransactionState.COMPLETE_COMMIT
 
 
 def test_a_transaction_ends_when_its_topic_is_created_again_with_fewer_partitions() -> None:

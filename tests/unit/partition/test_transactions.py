@@ -190,7 +190,7 @@ def test_marker_responds_after_commit(leader: Verified) -> None:
 def test_coordinator_is_asked_once_per_transaction(leader: Verified) -> None:
     leader.instant = None
     answers = [leader.send(transactional(sequence)) for sequence in range(3)]
-    assert [question for question, _ in leader.questions] == [TransactionQuestion("tx", 7, 0, "topic", 0, False)]
+    assert [question for question, _ in leader.questions] == [TransactionQuestion("tx", 7, 0, "topic", 0, False, leader.partition.topic_id)]
     leader.questions.pop()[1](ErrorCode.NONE, "")
     leader.settle()
     assert [a[0].base_offset for a in answers] == [0, 1, 2]
