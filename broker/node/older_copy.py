@@ -19,7 +19,7 @@ from broker.io.links import UnknownMethodError
 from broker.metadata.operations.controller import sleep
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
-from broker.node.testimony import METHOD_TESTIMONY, Members, Recovered, Sighting, Testimony
+from broker.node.testimony import METHOD_TESTIMONY, Members, Recovered, Sighting, Testimony, is_vouched_for
 from broker.node.witness import METHOD_REMEMBERED, Remembered, Witness
 from broker.replicas.forced_recovery import read_image
 from chronik._base.errors import DamageError, DataDirectoryError
@@ -177,7 +177,7 @@ class Inquiry:
         if self._untried:
             return False
         absent = self._members.absent(base.node_id, self._heard)
-        if not absent or self._needs_no_further_answer():
+        if not absent or self._needs_no_further_answer(absent):
             return True
         if self._end_ms is None and self._members.can_work(base.node_id, self._heard):
             self._end_ms = now_ms + base.config.raft.peer_wait_ms
@@ -188,11 +188,11 @@ class Inquiry:
         self._report(absent, now_ms)
         return False
 
-    def _needs_no_further_answer(self) -> bool:
+    def _needs_no_further_answer(self, absent: set[int]) -> bool:
         """Nodes before 0.9.0 cannot tell whether they saw the end, and a rolling upgrade must not wait. Another cluster refuses this node anyway."""
         if self._older_releases or self._is_in_other_cluster:
             return True
-        return any(seen.saw_end for seen in self._sightings_of_last_process())
+        return is_vouched_for(self._base.node_id, self._recovered, self._heard, absent)
 
     def _report(self, absent: set[int], now_ms: int) -> None:
         text = f"the node waits for {_names(absent)}, which may know that its data directory is an older copy; "

@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from broker.io.cluster_time import machine_of
+
 METHOD_TESTIMONY = "node.testimony"
 
 
@@ -14,7 +16,8 @@ class Sighting(msgspec.Struct, frozen=True, omit_defaults=True):
     """The last process of a data directory that a node knows of, and a flush that this process has completed (0: unknown).
 
     `is_first_hand`: the node has not restarted since it was connected to that process.
-    `saw_end`: the node also saw the process end, and would have noticed a later one. So no other node knows more.
+    `saw_end`: the node also saw the process end, and would have noticed a later one. So no other node knows more, except those that
+    `end_together` with it.
     """
 
     directory_id: str
@@ -81,3 +84,18 @@ class Members(NamedTuple):
         """Whether the cluster may work without the absent members. The voters of a node that was away may be outdated."""
         present = self.voters - self.absent(own, heard)
         return 2 * len(present) > len(self.voters) or any(testimony.takes_part for testimony in heard.values())
+
+
+def end_together(node: int, other: int, witness: int) -> bool:
+    """Whether both are workers of one machine that is not the witness's. It loses them at once when that machine's supervisor stops."""
+    return machine_of(node) == machine_of(other) != machine_of(witness)
+
+
+def is_vouched_for(own: int, recovered: Recovered, heard: Mapping[int, Testimony], absent: Set[int]) -> bool:
+    """Whether a node saw the last process of `own` end, so that none of the `absent` nodes can know more of it."""
+    for witness, testimony in heard.items():
+        seen = testimony.sightings.get(own)
+        saw_end = seen is not None and seen.saw_end and recovered.is_last_process(seen)
+        if saw_end and not any(end_together(own, other, witness) for other in absent):
+            return True
+    return False

@@ -16,7 +16,7 @@ from crc32c import crc32c
 from broker.metadata.image import BrokerImage
 from broker.node.health.neighbours import NodeReport
 from broker.node.parts.base import NodeBase
-from broker.node.testimony import METHOD_TESTIMONY, Recovered, Sighting, Testimony
+from broker.node.testimony import METHOD_TESTIMONY, Recovered, Sighting, Testimony, end_together
 from raft.context import Context
 from raft.peer import NEVER, Peer
 from wal.entry import Entry
@@ -178,7 +178,8 @@ class Witness:
         if peer.incarnation >> 32 < broker.generation:  # a process of the directory that this one has replaced
             return None
         flushed_number = max(peer.flushed_number, self._reported_flush(broker.node_id, peer.incarnation))
-        return Sighting(broker.directory_id, peer.incarnation, flushed_number, is_first_hand=True, saw_end=_saw_end(context, peer))
+        saw_end = _saw_end(context, peer, self._base.node_id)
+        return Sighting(broker.directory_id, peer.incarnation, flushed_number, is_first_hand=True, saw_end=saw_end)
 
     def _reported_flush(self, node: int, incarnation: int) -> int:
         report = self._last_report(node)
@@ -232,14 +233,15 @@ class Witness:
             self._maybe_save()
 
 
-def _saw_end(context: Context, peer: Peer) -> bool:
+def _saw_end(context: Context, peer: Peer, own: int) -> bool:
     """Whether the peer's process has ended, and this node has not lost another peer at that time or since.
 
     Otherwise this node may be the one that is cut off, perhaps by a firewall that closes connections. The peer may then have gone on,
-    or have run again, with that other one as its majority.
+    or have run again, with that other one as its majority. The peer's fellow workers do not count here: it awaits their answers.
     """
     if not peer.has_ended():
         return False
     heartbeat_gap_ms = context.timing.suspect_after // 2
-    lost = [other for other in context.peers.values() if other is not peer and (other.has_ended() or not context.responds(other))]
+    others = [other for other in context.peers.values() if other is not peer and not end_together(peer.node, other.node, own)]
+    lost = [other for other in others if other.has_ended() or not context.responds(other)]
     return all(other.responded_ms == NEVER or other.responded_ms < peer.closed_ms - heartbeat_gap_ms for other in lost)

@@ -36,7 +36,7 @@ def _sightings_are_not_stored() -> list[Patch]:
 
 
 def _closed_sessions_count_as_the_end() -> list[Patch]:
-    return [(witness, "_saw_end", lambda context, peer: peer.has_ended())]
+    return [(witness, "_saw_end", lambda context, peer, own: peer.has_ended())]
 
 
 OLDER_DISK_MUTANTS = {

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from broker.metadata.operations.operations import RegisterBroker
-from broker.node import testimony
+from broker.node import testimony, witness
 from broker.node.testimony import Members, Recovered, Sighting
 from broker.node.witness import PeersFile, StoredPeers
 from chronik._kafka.errors import ErrorCode
@@ -34,6 +35,25 @@ def test_the_wait_is_limited_only_when_the_cluster_can_work_without_the_absent_n
     assert members.absent(1, starting) == {3, 4, 5} and not members.can_work(1, starting)
     assert members.can_work(1, starting | {3: testimony.Testimony(3, "cluster")})
     assert members.can_work(1, {7: testimony.Testimony(7, "cluster", takes_part=True)})
+
+
+@pytest.mark.parametrize(("other", "saw_end"), [(65_538, True), (3, False), (65_537, False)])
+def test_only_a_fellow_worker_may_end_together_with_a_node(other: int, saw_end: bool) -> None:
+    ends_ms = {2: 9_000, other: 9_000, 4: 1_000}
+    peers = {node: SimpleNamespace(node=node, responded_ms=end_ms, closed_ms=end_ms, has_ended=lambda: True) for node, end_ms in ends_ms.items()}
+    context = SimpleNamespace(peers=peers, timing=SimpleNamespace(suspect_after=500))
+    assert witness._saw_end(context, peers[2], own=1) is saw_end
+
+
+def test_a_fellow_worker_is_awaited_unless_the_witness_is_one_too() -> None:
+    def is_vouched_for(by: int, absent: set[int], incarnation: int = 5) -> bool:
+        heard = {by: testimony.Testimony(by, "cluster", sightings={2: Sighting("disk", incarnation, saw_end=True)})}
+        return testimony.is_vouched_for(2, Recovered("disk", 5, 100), heard, absent)
+
+    assert is_vouched_for(1, {3, 65_539})
+    assert not is_vouched_for(1, {3, 65_539}, incarnation=4)
+    assert not is_vouched_for(1, {3, 65_538})
+    assert is_vouched_for(131_074, {3, 65_538})
 
 
 def test_a_damaged_file_of_peers_knows_nothing() -> None:
