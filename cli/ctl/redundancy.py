@@ -35,7 +35,9 @@ def warnings(topics: Sequence[str], brokers: Collection[int]) -> list[Finding]:
     text = f"{subject} not survive the loss of a node: a partition needs a majority of its replicas, so it needs them on three nodes"
     arguments = [] if more > 0 else ["--", *topics] if any(name.startswith("-") for name in topics) else topics
     remedy = " ".join([f"run chronik reassign --replicas {SAFE_REPLICAS}", *arguments])
-    return [Finding("replicas", WARNING, text, remedy if nodes >= SAFE_REPLICAS else f"add a third node, then {remedy}")]
+    if nodes < SAFE_REPLICAS:
+        remedy = f"add a third node; if a topic does not grow then, {remedy}"
+    return [Finding("replicas", WARNING, text, remedy)]
 
 
 def plan_replicas(partitions: Rows, members: Rows, topics: Collection[str], count: int) -> list[dict[str, Any]]:

@@ -27,7 +27,7 @@ def test_status_names_problems_and_what_to_do(node: Node) -> None:
         Exit.OK,
         "Cluster: c1\nStatus: HEALTHY\nLeader: node 1 (term 4)\nNodes: 2/2 healthy\nCommit index: 120\nTopics: 1 with 2 partitions\n"
         "Warning: topic orders does not survive the loss of a node: a partition needs a majority of its replicas, so it needs them on three nodes\n"
-        "  add a third node, then run chronik reassign --replicas 3 orders\n",
+        "  add a third node; if a topic does not grow then, run chronik reassign --replicas 3 orders\n",
     )
     code, text = run(node, "status")
     assert code == Exit.FAILED and "Status: DEGRADED\n- node 3 does not respond\n  start node 3\nLeader" in text

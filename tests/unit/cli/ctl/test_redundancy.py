@@ -24,7 +24,7 @@ def test_a_majority_must_remain_without_any_node():
 
 def test_the_remedy_fits_the_cluster():
     assert warnings(["a"], [1, 65_537]) == warnings([], [1, 2, 3]) == []
-    assert warnings(["a"], [1, 2])[0].remedy == "add a third node, then run chronik reassign --replicas 3 a"
+    assert warnings(["a"], [1, 2])[0].remedy == "add a third node; if a topic does not grow then, run chronik reassign --replicas 3 a"
     assert warnings(["-a"], [1, 2, 3])[0].remedy.endswith("3 -- -a")
     many = warnings(list("abcdefghijkl"), [1, 2, 3])[0]
     assert "j and 2 more" in many.text and many.remedy.endswith("--replicas 3")
