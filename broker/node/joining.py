@@ -267,7 +267,7 @@ class Joining:
     async def register(self, member: Member, after_outage: bool) -> None:
         """Register this broker, with retries. The first node of a cluster also creates its first metadata records.
 
-        `after_outage`: no running node remembers this one, so all disks may have gone back.
+        `after_outage`: all nodes may have been down, so all disks may have gone back.
         """
         registration = self._registration(member.identity)
         seal = self._base.provenance.seal

@@ -180,19 +180,19 @@ class Node:
         lost = LostEntries(base.files, base.quarantine, base.store.quarantined, base.disk, base.troubles, base.tasks.spawn)
         joining = Joining(base, progress, lost)
         joining.serve_peers()
-        is_remembered = await check_not_older(base, self._witness, progress)
-        if not is_remembered:
+        start = await check_not_older(base, self._witness, progress)
+        if not start.is_remembered:
             await wait_for_clock(base)
         found = await joining.find()
         marks = MarkFile(base.files, base.directory)
         apply_marks(marks.load(), base.store.groups)
         member = Member(base, joining.create_meta(found), self.health.short_of_disk, lambda: self.health.unfit)
-        if not is_remembered:
+        if not start.is_remembered:
             jump_terms(base, member)
         self._take_part(joining, member)
         base.tasks.spawn(joining.watch_meta(member, self.health.has_sound_meta_source, self.restart.set), essential=True)
         progress.stage = "catching_up"
-        await joining.register(member, after_outage=not is_remembered)
+        await joining.register(member, after_outage=start.follows_outage)
         base.write_seal()
         await member.clocks.read()  # before this node takes its own clock for right
         member.serve()

@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
@@ -43,16 +44,24 @@ ASK_EVERY_MS = 500
 LOG_AFTER_MS, LOG_EVERY_MS = 2_000, 10_000
 
 
-async def check_not_older(base: NodeBase, witness: Witness, progress: Progress) -> bool:
-    """Raise DataDirectoryError for an older copy; otherwise store the number of this start. `progress.reasons` says what the node waits for.
+class Start(NamedTuple):
+    """What the other nodes have said about a start.
 
-    Returns whether a node that has run since remembers the last process. If none does, as after an outage of all, any node may be an older copy.
+    `is_remembered`: a node that has run since remembers the last process. Otherwise this directory may be an older copy.
+    `follows_outage`: all nodes may have been down, so all disks may have gone back.
     """
+
+    is_remembered: bool = True
+    follows_outage: bool = False
+
+
+async def check_not_older(base: NodeBase, witness: Witness, progress: Progress) -> Start:
+    """Raise DataDirectoryError for an older copy; otherwise store the number of this start. `progress.reasons` says what the node waits for."""
     files = base.files
     identity = base.identities.load()
     if identity is None or identity.state != "member" or identity.node_id != base.node_id:
         base.begin_incarnation(base.incarnation)
-        return True
+        return Start()
     refusal_path, accept_path = f"{base.directory}/{REFUSAL_FILE}", f"{base.directory}/{ACCEPT_FILE}"
     is_accepted = files.exists(accept_path)
     if files.exists(refusal_path) and not is_accepted:
@@ -75,7 +84,8 @@ async def check_not_older(base: NodeBase, witness: Witness, progress: Progress) 
         for path in filter(files.exists, (refusal_path, accept_path)):
             files.remove(path)
         files.sync_directory(base.directory)
-    return inquiry.is_remembered() and not is_accepted
+        return Start(is_remembered=False, follows_outage=True)
+    return inquiry.start()
 
 
 def _refusal(base: NodeBase, proof: str) -> str:
@@ -124,8 +134,10 @@ class Inquiry:
         known = [seen.incarnation for _, seen in self._sightings() if seen.directory_id == self._recovered.directory_id]
         return max([self._recovered.incarnation, *known])
 
-    def is_remembered(self) -> bool:
-        return not self._has_given_up and any(seen.is_first_hand for seen in self._sightings_of_last_process())
+    def start(self) -> Start:
+        """A node that was away for long is not remembered either. If the cluster works without it, the others have reported any outage."""
+        is_remembered = not self._has_given_up and any(seen.is_first_hand for seen in self._sightings_of_last_process())
+        return Start(is_remembered, follows_outage=not is_remembered and not self._members.has_registered_majority(self._heard))
 
     def _sightings(self) -> Iterator[tuple[str, Sighting]]:
         """Yield what each node has seen of this one, with that node's name."""

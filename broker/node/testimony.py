@@ -57,12 +57,14 @@ class Testimony(msgspec.Struct, frozen=True):
     """One node's knowledge of the others. The question and the answer are both a testimony, so one call informs both nodes.
 
     `recovered`: the sender's own directory, while it is being checked. `takes_part`: the sender votes and replicates.
+    `is_registered`: its process is in the metadata, so it has reported any outage that it has seen.
     `out_of_date`: the nodes that the sender has found to be older copies. They have stopped, so nobody waits for them.
     """
 
     node_id: int
     cluster_id: str
     takes_part: bool = False
+    is_registered: bool = False
     recovered: Recovered | None = None
     sightings: dict[int, Sighting] = {}
     addresses: dict[int, str] = {}
@@ -84,6 +86,11 @@ class Members(NamedTuple):
         """Whether the cluster may work without the absent members. The voters of a node that was away may be outdated."""
         present = self.voters - self.absent(own, heard)
         return 2 * len(present) > len(self.voters) or any(testimony.takes_part for testimony in heard.values())
+
+    def has_registered_majority(self, heard: Mapping[int, Testimony]) -> bool:
+        """Whether the cluster already works without the starting node."""
+        registered = {node for node, testimony in heard.items() if testimony.is_registered}
+        return 2 * len(registered.intersection(self.voters)) > len(self.voters)
 
 
 def end_together(node: int, other: int, witness: int) -> bool:

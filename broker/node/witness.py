@@ -117,10 +117,12 @@ class Witness:
         sightings = self._sightings()
         # A node that has been seen again since runs with another directory than the refused one.
         still_stopped = [node for node, proof in self._out_of_date.items() if node in sightings and sightings[node].durable() == proof]
+        own = self._base.image().brokers.get(self._base.node_id)
         return Testimony(
             self._base.node_id,
             self.cluster_id,
             takes_part=self._context is not None,
+            is_registered=own is not None and own.incarnation == self._base.incarnation,
             recovered=self.recovered,
             sightings=sightings,
             addresses=self.addresses(),

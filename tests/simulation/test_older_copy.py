@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from broker.io.seal import Provenance, Seal
 from broker.node.older_copy import ACCEPT_FILE
 from broker.node.witness import METHOD_REMEMBERED, Witness
 from broker.replicas.lost_entries import LOST, METADATA, RECORDS
@@ -39,6 +40,11 @@ class Outage(OlderDisks):
     def crash_all(self):
         for process in self.nodes.values():
             process.crash()
+
+    def start_copy(self, process):
+        """Start a node whose files have been moved to another disk."""
+        process.provenance = Provenance(Seal.COPIED)
+        process.start()
 
     def problems(self, process):
         return " ".join(problem.reason for problem in process.node.health.own_problems())
@@ -82,6 +88,40 @@ def test_a_restart_beside_a_dead_node_does_not_wait(cluster):
         cluster.pass_time(2 * PEER_WAIT_S)
         restarted.start()
         assert cluster.wait(lambda: restarted.serving) < QUICK_S
+
+
+def test_a_node_that_was_away_during_a_rolling_restart_reports_no_outage(cluster):
+    away = cluster.older
+    cluster.stop(away)
+    for process in cluster.nodes.values():
+        if process is not away:
+            cluster.stop(process)
+            process.start()
+            cluster.wait(lambda process=process: process.serving)
+            cluster.pass_time(1)
+    cluster.start_copy(away)
+    cluster.wait(lambda: away.serving)
+    assert away.node.base.image().outage.never
+
+    cluster.crash_all()
+    for process in cluster.nodes.values():
+        cluster.start_copy(process)
+    cluster.wait(lambda: away.serving)
+    assert away.node.base.image().outage.loss_number
+
+
+def test_a_node_that_gives_up_its_wait_reports_an_outage_unless_a_majority_has_run(cluster):
+    dead, reset = cluster.complete, cluster.older
+    dead.crash()
+    cluster.pass_time(2)
+    cluster.cut_off(reset)
+    cluster.pass_time(3)
+    reset.crash()
+    cluster.network.cuts.clear()
+    cluster.start_copy(reset)
+    assert cluster.wait(lambda: reset.serving) >= PEER_WAIT_S
+    has_majority_run = len(cluster.nodes) == 5
+    assert reset.node.base.image().outage.never == has_majority_run
 
 
 def test_a_restart_of_all_nodes_waits_only_for_the_last_one(cluster):

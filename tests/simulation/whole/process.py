@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from broker.config import ListenerConfig, NodeConfig, RaftConfig, Seed, StorageConfig
 from broker.io.cpu import Cpu
 from broker.io.environment import Environment
+from broker.io.seal import Provenance
 from broker.metadata.image import MetadataImage
 from broker.node.node import Node
 from broker.remote.access import BucketAccess
@@ -104,6 +105,7 @@ class Process:
         self.budget_bytes = 256 << 20
         self.time_shift_ms = 0  # time that has passed without being simulated
         self.clock_ahead_ms = 0  # the error of its wall clock
+        self.provenance = Provenance()  # as its next start finds it
         self.configure: Callable[[NodeConfig], NodeConfig] = lambda config: config
         self.buckets = BucketAccess()  # unused without a remote.url
         self.files = SimFileSystem(Random(self.random.getrandbits(32)))
@@ -184,6 +186,7 @@ class Process:
             self.settings,
             buckets=self.buckets,
             cpu=Cpu(clock.process_time, lambda duration_ms: asyncio.sleep(duration_ms / 1000)),
+            read_provenance=lambda directory: self.provenance,
         )
         self.node = Node(self.configure(config_of(self.id, cluster.seeds, cluster.seed % 2 == 1, self.budget_bytes)), environment)
         failure = self.node.base.failure.error
