@@ -264,15 +264,14 @@ class Joining:
         registration, elections = self._registration(member.identity), member.driver.elections
         await watch_registration(self._base.clock, lambda: elections.leader_alive(member.meta_group), lambda: self._ask_for_refusal(registration))
 
-    async def register(self, member: Member, after_outage: bool) -> None:
+    async def register(self, member: Member, evidence: Seal) -> None:
         """Register this broker, with retries. The first node of a cluster also creates its first metadata records.
 
-        `after_outage`: all nodes may have been down, so all disks may have gone back.
+        `evidence`: see `older_copy.Start`.
         """
         registration = self._registration(member.identity)
-        seal = self._base.provenance.seal
-        if after_outage and seal is not Seal.INTACT:
-            registration = msgspec.structs.replace(registration, after_outage=True, is_copy=seal is Seal.COPIED)
+        if evidence is not Seal.INTACT:
+            registration = msgspec.structs.replace(registration, after_outage=True, is_copy=evidence is Seal.COPIED)
         asking = asyncio.ensure_future(self._joiner.find_members(member.identity.cluster_id))
         answered = False
         try:

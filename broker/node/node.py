@@ -192,7 +192,7 @@ class Node:
         self._take_part(joining, member)
         base.tasks.spawn(joining.watch_meta(member, self.health.has_sound_meta_source, self.restart.set), essential=True)
         progress.stage = "catching_up"
-        await joining.register(member, after_outage=start.follows_outage)
+        await joining.register(member, start.evidence)
         base.write_seal()
         await member.clocks.read()  # before this node takes its own clock for right
         member.serve()

@@ -17,6 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from broker.io.links import UnknownMethodError
+from broker.io.seal import Seal
 from broker.metadata.operations.controller import sleep
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
@@ -45,14 +46,14 @@ LOG_AFTER_MS, LOG_EVERY_MS = 2_000, 10_000
 
 
 class Start(NamedTuple):
-    """What the other nodes have said about a start.
+    """The result of the check.
 
     `is_remembered`: a node that has run since remembers the last process. Otherwise this directory may be an older copy.
-    `follows_outage`: all nodes may have been down, so all disks may have gone back.
+    `evidence`: whether all disks may have gone back in an outage, as the node reports it to `__meta`. INTACT: it reports none.
     """
 
     is_remembered: bool = True
-    follows_outage: bool = False
+    evidence: Seal = Seal.INTACT
 
 
 async def check_not_older(base: NodeBase, witness: Witness, progress: Progress) -> Start:
@@ -84,7 +85,7 @@ async def check_not_older(base: NodeBase, witness: Witness, progress: Progress) 
         for path in filter(files.exists, (refusal_path, accept_path)):
             files.remove(path)
         files.sync_directory(base.directory)
-        return Start(is_remembered=False, follows_outage=True)
+        return Start(is_remembered=False, evidence=Seal.COPIED)  # the operator knows it, whatever the file system shows
     return inquiry.start()
 
 
@@ -137,7 +138,8 @@ class Inquiry:
     def start(self) -> Start:
         """A node that was away for long is not remembered either. If the cluster works without it, the others have reported any outage."""
         is_remembered = not self._has_given_up and any(seen.is_first_hand for seen in self._sightings_of_last_process())
-        return Start(is_remembered, follows_outage=not is_remembered and not self._members.has_registered_majority(self._heard))
+        follows_outage = not is_remembered and not self._members.has_registered_majority(self._heard)
+        return Start(is_remembered, self._base.provenance.seal if follows_outage else Seal.INTACT)
 
     def _sightings(self) -> Iterator[tuple[str, Sighting]]:
         """Yield what each node has seen of this one, with that node's name."""

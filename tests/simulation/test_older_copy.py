@@ -248,6 +248,7 @@ def test_snapshots_of_different_moments_start_when_they_are_accepted(outage, res
     outage.wait(lambda: not outage.why_not_settled() and all(producer.batches for producer in outage.producers()))
     present = {value for producer in outage.producers() for value in outage._read(producer)}
     assert present >= {value for offsets in first for value in offsets.values()}
+    assert all(process.node.base.image().outage.loss_number for process in snapshots), "open transactions may lack a part"
 
     assert not any(process.files.exists(f"data/{ACCEPT_FILE}") for process in snapshots)
     outage.crash_all()
