@@ -104,8 +104,7 @@ def test_a_forced_promotion_keeps_what_has_expired_since_the_source_was_lost(beg
     assert (partition.config.mirror, partition.log_start_offset) == ("", 0)
 
 
-def test_a_copy_that_may_keep_deleted_keys_is_not_complete(begin, monkeypatch):
-    monkeypatch.setattr("broker.mirror.copy.TOMBSTONE_MS_MIN", 10_000)
+def test_a_copy_that_may_keep_deleted_keys_is_not_complete(begin):
     move = begin()
     move.source.settings = {"cleanup.policy": "compact", "delete.retention.ms": "10000"}
     move.write(move.source.logs[0])
