@@ -19,6 +19,7 @@ import msgspec
 from broker.io.links import UnknownMethodError
 from broker.io.seal import Seal
 from broker.metadata.operations.controller import sleep
+from broker.node.last_flush import last_flush
 from broker.node.parts.base import NodeBase
 from broker.node.parts.progress import Progress
 from broker.node.testimony import METHOD_TESTIMONY, Members, Recovered, Sighting, Testimony, is_vouched_for
@@ -70,7 +71,8 @@ async def check_not_older(base: NodeBase, witness: Witness, progress: Progress) 
 
     store = base.store
     is_damaged = bool(store.lost) or any(group_log.quarantined for group_log in store.groups.values())
-    recovered = Recovered(identity.directory_id, base.incarnation - 1, store.flushed_number, is_damaged)
+    flushed_number = last_flush(base) if base.config.cluster_enabled else store.flushed_number
+    recovered = Recovered(identity.directory_id, base.incarnation - 1, flushed_number, is_damaged)
     inquiry = Inquiry(base, witness, progress, recovered, is_accepted)
     if base.config.cluster_enabled:
         await inquiry.run()

@@ -175,12 +175,16 @@ def test_a_refusal_lasts_and_nobody_waits_for_the_refused_node(outage):
     complete, behind, older = outage.complete, outage.behind, outage.older
     snapshot = older.files.clone()
     outage.write(3)
+    last_flush = older.store.flushed_number
     outage.crash_all()
     outage.put_back(older, snapshot)
-    for _ in range(3):  # starts that end while they wait must not make the copy look newer
+    while True:  # each start adds a flush, which must not make the copy look newer
         older.start()
-        outage.pass_time(1)
+        outage.pass_time(0.3)
+        has_caught_up = older.store.flushed_number >= last_flush
         older.crash()
+        if has_caught_up:
+            break
     behind.start()
     older.start()
     outage.wait(lambda: outage.refusals)
