@@ -161,7 +161,7 @@ class _PendingFetch:
         self._is_confirmed = False
         """Whether the leases were confirmed before the last pass began."""
         self._lease_version = 0
-        """That of the last pass."""
+        """The version of the leases when the last pass began."""
         self._slot: Slot | None = None
         self.sample: Sample | None = None
 

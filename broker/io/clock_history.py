@@ -1,4 +1,4 @@
-"""What a node knows about its machine's wall clock: how far it believes it, and which times wrong clocks have shown (docs/adr/0122).
+"""The history of a machine's wall clock: how far the node believes it, and which times wrong clocks have shown (docs/adr/0122).
 
 The monotonic clock is the witness. An *offset* is the distance of a wall clock to it, and a *step* is a change of that offset.
 Across a restart there is no witness, so a long downtime is doubted like a step ahead. Any thread may ask; only the loop thread changes the history.

@@ -1,4 +1,4 @@
-"""Whether a topic is known to have everything that was ever committed under its name (docs/adr/0157). Pure."""
+"""Decides whether a topic is known to have everything that was ever committed under its name (docs/adr/0157). Pure."""
 
 from __future__ import annotations
 

@@ -51,7 +51,9 @@ class Handover(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Mirror(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`servers`: "host:port" of the source. `topics`: a pattern for `selects`. `replicas` 0: none is named. `bytes_per_second`: for each broker, 0
+    """The settings of one mirror.
+
+    `servers`: "host:port" of the source. `topics`: a pattern for `selects`. `replicas` 0: none is named. `bytes_per_second`: for each broker, 0
     = no limit.
 
     `promoted`: topics that belong to this cluster. `ended`: all were promoted, and no new ones are followed. `copied_acls`: those that the mirror has

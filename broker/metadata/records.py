@@ -78,7 +78,9 @@ class PartitionSpec(msgspec.Struct, frozen=True, array_like=True, omit_defaults=
 
 
 class TopicCreated(RecordBase, frozen=True, omit_defaults=True):
-    """`first_epoch`, also of TopicRestored: the lowest leader epoch of its partitions from now on.
+    """A new topic.
+
+    `first_epoch`, also of TopicRestored: the lowest leader epoch of its partitions from now on.
 
     `following`, also of PartitionsAdded: the numbers of the partitions that follow the default number of replicas (`planning.default_replicas`).
     """

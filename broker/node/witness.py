@@ -77,7 +77,7 @@ def _framed(body: bytes) -> bytes:
 
 
 class Witness:
-    """This node's knowledge of the others. It answers from the start of the process, and learns from `watch` on.
+    """A node's knowledge of the others. It answers from the start of the process, and learns from `watch` on.
 
     `recovered`, `on_testimony`: set while this node's own directory is being checked.
     """

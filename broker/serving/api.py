@@ -61,7 +61,7 @@ class Api(Generic[Body]):
     pipelined: bool = False
     """The next request of the connection is handled before this one has its response, if that request is pipelined too."""
     reads_leaders: bool = False
-    """Its response shows the state of leaders or coordinators, so it waits until their leases are confirmed. Not for a pipelined API."""
+    """Whether requests read the state of leaders or coordinators, and so wait until the leases are confirmed. Not with `pipelined`."""
     splits: Sequence[Split] = ()
     """Newest version first."""
     first_page: Callable[[Body], Body] | None = None

@@ -22,7 +22,9 @@ directly."""
 
 
 class MarkerItem(msgspec.Struct, frozen=True, array_like=True):
-    """`leader_epoch`: the term that the request is meant for. It is refused in any other term. Nodes before 0.6.0 ignore `decided_ms`.
+    """A request for one marker.
+
+    `leader_epoch`: the term that the request is meant for. It is refused in any other term. Nodes before 0.6.0 ignore `decided_ms`.
 
     `takes_for_open`: the sender knows of no restore that has replaced the topic. Nodes before 0.9.0 ignore it.
     """

@@ -1,4 +1,4 @@
-"""Whether the metadata has the voters that it needs to survive the loss of a node. Pure functions."""
+"""Checks that the metadata has the voters that it needs to survive the loss of a node. Pure functions."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ STEPPED = b"\x01"
 
 
 class ClockReader:
-    """`alive()`: the brokers that respond."""
+    """Reads the clocks of the other nodes, and answers their questions. `alive()`: the brokers that respond."""
 
     def __init__(self, time: ClusterTime, clock: Clock, links: Links, tasks: Tasks, alive: Callable[[], Collection[int]]) -> None:
         self._time = time
