@@ -1,6 +1,6 @@
-"""The recorded content that 0.8.0 added: a started Celery task, a failed one that is kept, and the counts of failures.
+"""The recorded content that 0.8.0 added: a started Celery task, and a failed one that is kept.
 
-The quiet time of a slow rate is new, too. `additions_0_6` has such a rate.
+The counts of failures and the quiet time of a slow rate are stored, too, but last for a day at most.
 """
 
 import subprocess
@@ -12,6 +12,8 @@ from tests.releases.additions_0_6 import Warehouse
 from tests.support.processes import wait_until
 
 GROUP = "workshop.workers"
+DEAD_LETTERS = (f"dlq.{GROUP}", "dlq.celery.workers")
+"""0.8.0 keeps them for 30 days, and the recording must last."""
 
 
 class Workshop(Warehouse):
@@ -30,6 +32,8 @@ class Workshop(Warehouse):
             try:
                 wait_until("the failed task", lambda: self.jobs("dead"))
                 wait_until("the started task", lambda: [one for one in self.jobs("running") if one["has_begun"]])
+                for topic in DEAD_LETTERS:
+                    self.run(f"chronik config set topic {topic} retention.ms=-1")
                 yield
             finally:
                 worker.kill()

@@ -310,7 +310,6 @@ def test_what_0_8_added_is_whole(cluster, release):
         wait_until("the dead letter of the started task", lambda: len(workshop.jobs("dead")) == 2)
         assert sorted(one["exception"].partition(":")[0] for one in workshop.jobs("dead")) == ["ValueError in workshop.fail", "WorkerLost"]
         assert workshop.jobs("waiting") == []
-        assert "no such part" in json.dumps(workshop.ask(f"jobs {additions_0_8.GROUP} --failed"))
 
 
 @pytest.mark.parametrize("saved_by", WITH_BUCKET)
