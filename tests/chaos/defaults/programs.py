@@ -36,9 +36,15 @@ def kafka_python_producer(servers, topic):
 
 def kafka_python_consumer(servers, topic):
     from kafka import KafkaConsumer
+    from kafka.errors import KafkaConnectionError
 
-    for record in KafkaConsumer(topic, bootstrap_servers=servers.split(","), group_id=topic):
-        report(record.value)
+    consumer = KafkaConsumer(topic, bootstrap_servers=servers.split(","), group_id=topic)
+    while True:
+        try:
+            for record in itertools.chain(*consumer.poll(1000).values()):
+                report(record.value)
+        except KafkaConnectionError as error:  # raised if a node dies while the consumer looks for its coordinator
+            print(error, file=sys.stderr)
 
 
 def aiokafka_producer(servers, topic):
