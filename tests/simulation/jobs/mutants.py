@@ -82,7 +82,7 @@ def _lines_never_move():
 
 
 ORDER_MUTANTS = {
-    "order: a key is free before the commit": Mutant(_freed_before_the_commit, "KeyReordered", seed=15),
+    "order: a key is free before the commit": Mutant(_freed_before_the_commit, "KeyReordered", options={"nodes": 3, "only_fault": "isolate"}),
     "order: a new leader ignores the keys of failed records": Mutant(_scan_skips_failed_records, "KeyReordered"),
     "order: a new leader ignores the keys of postponed records": Mutant(_scan_skips_postponed_records, "KeyReordered"),
     "order: a failure frees the key": Mutant(_failure_frees_the_key),

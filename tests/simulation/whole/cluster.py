@@ -78,8 +78,9 @@ class NodeInvariants(Invariants):
 class WholeCluster:
     """Owns the nodes, the clients, and what the checks remember about them. `late`: a node that joins in the middle of the run, 0 = none."""
 
-    def __init__(self, seed: int, nodes: int = 0, event_seconds: int = 25) -> None:
-        """`nodes` 0: the seed decides. `event_seconds`: simulated time with faults in `run`."""
+    def __init__(self, seed: int, nodes: int = 0, event_seconds: int = 25, only_fault: str = "") -> None:
+        """`nodes` 0: the seed decides. `event_seconds`: simulated time with faults in `run`. `only_fault`: the only kind of `Events`."""
+        self.only_fault = only_fault
         self.seed = seed
         self.event_seconds = event_seconds
         self.scheduler = Scheduler(seed)

@@ -46,7 +46,7 @@ class Events:
             self.remake_on_slow_disk: 3,
             self.restart_orderly: 2,
         }
-        self.kinds = [kind for kind, weight in kinds.items() for _ in range(weight)]
+        self.kinds = [kind for kind, weight in kinds.items() for _ in range(weight) if cluster.only_fault in ("", kind.__name__)]
 
     def start(self) -> None:
         self._later(3 * SECOND_US, 5 * SECOND_US, self._next)
