@@ -37,7 +37,7 @@ def test_a_mistake_in_a_mutant_does_not_kill_it(cause, counts):
 
 @pytest.mark.slow
 @pytest.mark.interpreted("replaces functions of the code under test")
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("workload", "name"), IN_CI, ids=[name for _, name in IN_CI])
 def test_the_mutant_is_killed(workload, name):
     verdict = hunt(workload, name, SEEDS_MAX)

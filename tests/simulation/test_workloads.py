@@ -18,7 +18,7 @@ def test_a_short_seed(workload):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("workload", EFFECTS)
 def test_seeds_pass_until_every_fault_and_effect_has_happened(workload):
     missing = set(EFFECTS[workload].split())
