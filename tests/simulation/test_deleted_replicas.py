@@ -19,9 +19,10 @@ class Deleting(Mistakes):
         cluster = self.cluster
         for process in cluster.nodes.values():
             process.start()
+        self._wait("all nodes", lambda: all(one.serving for one in cluster.nodes.values()))  # each must get replicas
         for name in TOPICS:
             cluster.administrator.create(name, 2)
-        self._wait("all topics and nodes", lambda: len(cluster.topics) == len(TOPICS) and all(one.serving for one in cluster.nodes.values()))
+        self._wait("all topics", lambda: len(cluster.topics) == len(TOPICS))
         self._keep(0)
         self._wait("entries in the log cache", lambda: all(one.node.base.store.cache.size_bytes for one in cluster.nodes.values()))
         self.ids = {name: cluster.forget(name) for name in TOPICS}  # their producers stop
