@@ -39,7 +39,7 @@ def image_with(brokers, rack=None):
 
 
 class Cluster:
-    """Its topic `orders` has four partitions, and was created when only `brokers` were members. All are in one rack."""
+    """A cluster with `orders`, of four partitions, created when only `brokers` were members. All are in one rack."""
 
     def __init__(self, brokers, factor=-1, level=FEATURE_LEVEL, **policy):
         self.replica = Replica()
